@@ -5,10 +5,12 @@
 //! also holds the journal. See `docs/internals/file-transactions.md`.
 //!
 //! Every function acts with the rights of the calling thread, which must be those of the user. No
-//! function starts a thread, and dropping a value only closes descriptors.
+//! function starts a thread, and dropping a value other than a [`publish::Draft`] only closes
+//! descriptors.
 
 #![forbid(unsafe_code)]
 
+mod capacity;
 mod change;
 mod codec;
 mod commit;
@@ -21,6 +23,7 @@ mod keep;
 pub mod names;
 mod patch;
 mod plan;
+pub mod publish;
 mod restore;
 mod site;
 mod staging;
@@ -30,6 +33,7 @@ mod transaction;
 mod tree;
 mod unsynced;
 
+pub use capacity::Capacity;
 pub use change::{Attributes, Change, Expected, New, Outcome, Problem, Staged};
 pub use entry::Origin;
 pub use error::{Error, Result};

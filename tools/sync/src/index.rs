@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use holon_filetree::names::{self, MAX_PATH};
+use holon_filetree::publish;
 
 use crate::entry::{self, Entry, Stamp};
 use crate::error::{Context, Error, Result};
@@ -114,15 +115,7 @@ impl Index {
     pub(crate) fn save(&self, path: &Path) -> Result<()> {
         let mut bytes = Vec::<u8>::new();
         self.put(&mut Link::new(&mut io::empty(), &mut bytes))?;
-        let new = path.with_extension("new");
-        let write = || {
-            let mut file = File::create(&new)?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            fs::rename(&new, path)?;
-            File::open(path.with_file_name("."))?.sync_all()
-        };
-        write().context("write", path)
+        publish::replace(path, &bytes, 0o666).context("write", path)
     }
 
     fn get(link: &mut Link<'_>) -> Result<Self> {

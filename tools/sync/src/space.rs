@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use holon_filetree::names::{self, EARLIER_STAGING_PREFIX};
+use holon_filetree::Capacity;
 use rustix::fs::{flock, FlockOperation};
 
 use crate::entry::{Entry, MAX_ENTRIES};
@@ -25,11 +26,11 @@ pub(crate) fn room_for(parent: &Path, entries: &[&Entry]) -> Result<u64> {
             return Err(Error::TooMany);
         }
     }
-    let space = rustix::fs::statvfs(parent).context("find the free space of", parent)?;
-    let available = match space.f_blocks {
+    let space = Capacity::at(parent).context("find the free space of", parent)?;
+    let available = match space.total {
         // The file system does not report its size.
         0 => 64 << 30,
-        _ => space.f_bavail.saturating_mul(space.f_frsize) / 10 * 9,
+        _ => space.available / 10 * 9,
     };
     let content = entries.iter().map(|entry| entry.size).fold(0, u64::saturating_add);
     let room = available.checked_sub(paths.len() as u64 * ENTRY_COST);
