@@ -1,4 +1,7 @@
 //! The patterns of `.holonignore`.
+//!
+//! They are not quite git's, so a parser of `.gitignore` would send files that users have listed:
+//! a leading `./` anchors a pattern, and braces and backslashes are ordinary characters.
 
 use std::path::Path;
 use std::{fs, io};

@@ -254,6 +254,14 @@ fn ignored_paths_travel_in_neither_direction() {
 }
 
 #[test]
+fn patterns_that_git_reads_differently_match_too() {
+    let files = ["secret", "{{name}}", "a\\b", "\u{e9}.key"];
+    let rig = Rig::new(&files);
+    write(&rig.local, ".holonignore", "./secret\n{{name}}\na\\b\n?.key\n");
+    rig.run(|dir| assert_eq!(files.map(|name| dir.join(name).exists()), [false; 4]));
+}
+
+#[test]
 fn a_closed_directory_is_not_taken_for_empty() {
     let rig = Rig::new(&["dir/file"]);
     assert_eq!(rig.run(|dir| chmod(dir, "dir", 0)).1.removed.len(), 0);
