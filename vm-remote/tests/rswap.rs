@@ -1,5 +1,5 @@
 //! Tests each rule of remote swap with an owner that is connected directly to its holders.
-//! `tools/sim` tests their interaction on an unreliable network.
+//! `tools/dev/sim` tests their interaction on an unreliable network.
 
 use netproto::msg::rswap::{
     Batch, BatchFlags, HandBack, HandBackReason, Item, PageCheck, Status, SwapGet,

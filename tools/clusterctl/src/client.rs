@@ -2,7 +2,7 @@
 
 use crate::args::Args;
 use crate::output;
-use crate::tunnel::Session;
+use crate::ssh::tunnel::Session;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
 use holon_api::{ApiError, Code};

@@ -11,11 +11,11 @@ use std::io::IsTerminal;
 
 /// Executes the command; its exit status.
 pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
-    if let Some(status) = crate::via::intercept(args)? {
+    if let Some(status) = crate::ssh::via::intercept(args)? {
         return Ok(status);
     }
     match &args.command {
-        Command::Serve(grant) => return crate::serve::run(args, grant),
+        Command::Serve(grant) => return crate::ssh::serve::run(args, grant),
         Command::Run(run_args) => return run::run(args, run_args),
         Command::Shell { on } => return run::shell(args, on.clone()),
         Command::Drain(drain_args) => return drain::run(args, drain_args),
@@ -71,11 +71,11 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
         }
         Command::Members(it) => crate::members::run(args, it)?,
         Command::Node(NodeCommand::Remove { node }) => crate::members::remove(args, node)?,
-        Command::Store(it) => crate::store::run(args, it)?,
-        Command::Lend(it) => crate::lend::run(args, it)?,
+        Command::Store(it) => crate::ssh::store::run(args, it)?,
+        Command::Lend(it) => crate::ssh::lend::run(args, it)?,
         Command::Service(it) => crate::service::execute(args, it)?,
         Command::Volume(it) => crate::volume::run(args, it)?,
-        Command::Key(it) => crate::key::run(args, it)?,
+        Command::Key(it) => crate::ssh::key::run(args, it)?,
         Command::Version => version(args)?,
     }
     Ok(0)

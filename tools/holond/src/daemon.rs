@@ -4,27 +4,34 @@ pub(crate) mod dispatch;
 pub(crate) mod pace;
 pub(crate) mod periodic;
 
-use crate::api::{listener, Api};
 use crate::attach::{self, reattach};
-use crate::cluster::store::{self, STATE_DIR};
-use crate::cluster::{agreement, cordons, membership, vitals, Cluster};
+use crate::balance::owner::Owner;
+use crate::balance::placement::Placement;
+use crate::balance::services::Services;
+use crate::balance::Balance;
+use crate::checkpoint::Checkpoints;
+use crate::cluster::nodes::{cordons, vitals};
+use crate::cluster::table::store::{self, STATE_DIR};
+use crate::cluster::{agreement, membership, Cluster};
 use crate::config::{self, Config};
-use crate::job::{adopt, failure, mirror, writes, Jobs};
+use crate::drain::operation::Drains;
+use crate::home_move::HomeMoves;
+use crate::job::lifecycle::{adopt, failure};
+use crate::job::{mirror, writes, Jobs};
+use crate::job_files::JobFiles;
 use crate::join::Members;
 use crate::kernel::event::Event;
 use crate::kernel::{module, restart_block, Device};
+use crate::lending::Lending;
 use crate::lifecycle::teardown;
 use crate::metrics;
 use crate::migrate::Migrator;
 use crate::node::Node;
-use crate::relocate::Relocator;
-use crate::sched::balance::Balance;
-use crate::sched::drain::operation::Drains;
-use crate::sched::owner::Owner;
-use crate::sched::placement::Placement;
-use crate::sched::services::Services;
+use crate::server::{listener, Api};
+use crate::service::Supervision;
 use crate::swap::{self, Swap};
 use crate::trace;
+use crate::transfer::Transfers;
 use crate::volume;
 use crate::wireguard::{self, Problem, Tunnel};
 use anyhow::{Context, Result};
@@ -48,11 +55,16 @@ pub(crate) struct Daemon {
     pub(crate) jobs: Arc<Jobs>,
     pub(crate) swap: Arc<Swap>,
     pub(crate) migrator: Arc<Migrator>,
-    pub(crate) relocator: Arc<Relocator>,
+    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) job_files: Arc<JobFiles>,
+    pub(crate) checkpoints: Arc<Checkpoints>,
+    pub(crate) home_moves: Arc<HomeMoves>,
+    pub(crate) lending: Arc<Lending>,
     pub(crate) placement: Arc<Placement>,
     pub(crate) drains: Arc<Drains>,
     pub(crate) balance: Arc<Balance>,
     pub(crate) api: Arc<Api>,
+    supervision: Arc<Supervision>,
     services: Arc<Services>,
     members: Arc<Members>,
     tunnel: Arc<Tunnel>,
@@ -64,26 +76,36 @@ impl Daemon {
         let (node, tunnel) = (Arc::new(node), Arc::new(tunnel));
         let cluster = Cluster::new(&node);
         let jobs = Jobs::new(&cluster);
+        let supervision = Supervision::new(&jobs);
         attach::requests::register(&jobs);
         trace::register(&jobs);
         volume::register(&cluster);
         let swap = Swap::new(&jobs);
         let (migrator, placement) = (Migrator::new(&jobs), Placement::new(&jobs));
         let balance = Balance::new(&jobs, &migrator);
-        let (relocator, drains) = (Relocator::new(&jobs, &migrator), Drains::new(&jobs));
+        let job_files = JobFiles::new(&jobs);
+        let transfers = Transfers::new(&job_files);
+        let checkpoints = Checkpoints::new(&transfers);
+        let home_moves = HomeMoves::new(&checkpoints, &migrator);
+        let (lending, drains) = (Lending::new(&checkpoints), Drains::new(&jobs));
         let (services, members) = (Services::new(&jobs), Members::new(&jobs));
-        let api = Api::new(&jobs, &relocator, &swap, &tunnel, &members);
+        let api = Api::new(&jobs, &checkpoints, &lending, &swap, &tunnel, &members);
         let daemon = Arc::new(Self {
             node,
             cluster,
             jobs,
             swap,
             migrator,
-            relocator,
+            job_files,
+            transfers,
+            checkpoints,
+            home_moves,
+            lending,
             placement,
             drains,
             balance,
             api,
+            supervision,
             services,
             members,
             tunnel,
@@ -163,11 +185,11 @@ pub fn run() -> Result<()> {
 fn serve(daemon: &Arc<Daemon>) -> Result<()> {
     agreement::start(&daemon.cluster)?;
     vitals::start(&daemon.cluster)?;
-    crate::notify::start(&daemon.cluster)?;
+    crate::service::notify::start(&daemon.cluster)?;
     daemon.members.start()?;
     volume::start(&daemon.cluster)?;
     volume::start_probes(&daemon.cluster, daemon.jobs.clone())?;
-    crate::relocate::checkpoint::tenancy::remove_abandoned(&daemon.relocator);
+    crate::lending::lender::remove_abandoned(&daemon.lending);
     let worker = daemon.clone();
     std::thread::Builder::new().name("tick".into()).spawn(move || periodic::run(&worker))?;
     daemon.drains.resume();

@@ -33,31 +33,37 @@
 // These panic when nobody reads any more.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-mod api;
 mod attach;
+mod balance;
+mod checkpoint;
+mod checkpoint_file;
 mod cluster;
 pub mod config;
 pub mod daemon;
+mod drain;
+mod home_move;
 mod host;
 pub mod init;
 mod job;
+mod job_files;
 pub mod join;
 mod kernel;
+mod lending;
 pub mod lifecycle;
 mod metrics;
 mod migrate;
 mod node;
-mod notify;
 #[cfg(test)]
 mod released_tests;
-mod relocate;
-pub mod restore;
+pub mod restore_helper;
 mod rpc;
-mod sched;
+mod server;
+mod service;
 #[cfg(test)]
 mod structure_tests;
 mod swap;
 mod trace;
+mod transfer;
 pub mod volume;
 pub mod wireguard;
 

@@ -1,6 +1,7 @@
 //! Starts the daemon's state from the data that released versions stored (`tests/released`).
 
-use crate::cluster::{membership, store};
+use crate::cluster::membership;
+use crate::cluster::table::store;
 use crate::config::{Config, Encryption};
 use crate::daemon::Daemon;
 use crate::job::list;

@@ -3,12 +3,12 @@
 use super::host_name;
 use crate::client;
 use crate::commands::odd;
-use crate::serve::Area;
+use crate::ssh::serve::Area;
 use holon_api::files::{FilesReply, FilesRequest, Item, KeptRow};
 use holon_api::request::{Reply, Request};
 use holon_api::rows::List;
 use holon_api::{ApiError, Code};
-use holon_sync::Summary;
+use holon_workspace::Summary;
 use jiff::Timestamp;
 use std::path::Path;
 use std::time::SystemTime;

@@ -6,7 +6,7 @@ use holon_api::files::{FilesReply, FilesRequest, KeptRow};
 use holon_api::{ApiError, Code};
 use holon_filetree::names::as_path;
 use holon_filetree::Store;
-use holon_sync::{lock_kept_versions, state_directory};
+use holon_workspace::{lock_kept_versions, state_directory};
 
 pub(super) fn list() -> Result<Vec<KeptRow>, ApiError> {
     match answer(FilesRequest::List)? {

@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_package_lists_the_same_shells() {
-        let listed = include_str!("../../../packages/debian/clusterctl.shells");
+        let listed = include_str!("../../../dev/packages/debian/clusterctl.shells");
         let links = NAMES.map(|name| format!("/usr/lib/holon/{name}"));
         assert_eq!(listed.lines().collect::<Vec<_>>(), links);
     }

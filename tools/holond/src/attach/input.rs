@@ -3,8 +3,9 @@
 use super::reattach;
 use super::requests::{SessionClosed, SessionInput};
 use crate::init::proto::InitRequest;
-use crate::job::session::{Purpose, Session};
-use crate::job::{restart, Jobs};
+use crate::job::lifecycle::restart;
+use crate::job::stdio::session::{Purpose, Session};
+use crate::job::Jobs;
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunInput};

@@ -4,5 +4,4 @@ pub(crate) mod input;
 pub(crate) mod reattach;
 pub(crate) mod requests;
 pub(crate) mod run;
-pub(crate) mod service;
 pub(crate) mod stand_in;

@@ -2,9 +2,10 @@
 
 use super::{input, reattach};
 use crate::host::users::Account;
-use crate::job::session::Client;
-use crate::job::start::{self, Started};
-use crate::job::{exec, namespaces, Jobs};
+use crate::job::lifecycle::exec;
+use crate::job::lifecycle::start::{self, Started};
+use crate::job::stdio::session::Client;
+use crate::job::{namespaces, Jobs};
 use crate::rpc::request;
 use holon_api::request::{RunInput, RunSpec, WindowSize};
 use serde::{Deserialize, Serialize};

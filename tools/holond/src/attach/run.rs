@@ -2,14 +2,16 @@
 //! streams.
 
 use super::requests::{ExecInJob, StartJob};
-use super::{input, service, stand_in};
+use super::{input, stand_in};
 use crate::cluster::record::JobRecord;
 use crate::host::caller::{permission, stray, Caller, Credentials, OF_A_JOB};
 use crate::host::users::{account, Account};
-use crate::job::session::Client;
-use crate::job::start::{self, Started};
-use crate::job::{exec, login, namespaces, other_user, Jobs};
+use crate::job::lifecycle::start::{self, Started};
+use crate::job::lifecycle::{exec, login, other_user};
+use crate::job::stdio::session::Client;
+use crate::job::{namespaces, Jobs};
 use crate::rpc::{CallError, ACTION_TIME};
+use crate::service::commands;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
 use holon_api::service::Setting;
@@ -83,7 +85,7 @@ pub(crate) fn serve(
     mut fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
     if spec.service.is_some() {
-        return service::serve(jobs, connection, spec, (caller.uid, account));
+        return commands::serve(jobs, connection, spec, (caller.uid, account));
     }
     if caller.uid != account.uid {
         other_user::withhold_terminal(&mut fds);
@@ -99,7 +101,7 @@ pub(crate) fn serve(
     }
 }
 
-pub(super) fn home_named(jobs: &Jobs, name: &str) -> Result<u32, ApiError> {
+pub(crate) fn home_named(jobs: &Jobs, name: &str) -> Result<u32, ApiError> {
     let error = |code: Code, why: String| {
         ApiError::new(code, "cannot start the job", why).fix("see `clusterctl node list`")
     };
@@ -156,8 +158,8 @@ fn elsewhere(
 ) -> Result<(), ApiError> {
     // An older home would ignore these options.
     if spec.may_leave || spec.tandem || spec.hold_output || spec.checkpoint_every_ms.is_some() {
-        crate::cluster::load::refresh_loads(&jobs.cluster);
-        if let Some(slot) = crate::job::periodic::older_node(jobs) {
+        crate::cluster::nodes::load::refresh_loads(&jobs.cluster);
+        if let Some(slot) = crate::job::lifecycle::periodic::older_node(jobs) {
             let name = jobs.node.config.name(slot);
             let why = format!("{name} runs an older release, which cannot restore checkpoints");
             let error = ApiError::new(Code::RunFailed, "cannot start the job", why);
@@ -189,7 +191,7 @@ fn elsewhere(
     Ok(())
 }
 
-pub(super) fn not_started(jobs: &Jobs, home: u32, what: &str, error: CallError) -> ApiError {
+pub(crate) fn not_started(jobs: &Jobs, home: u32, what: &str, error: CallError) -> ApiError {
     let error = error.for_user(what, &jobs.node.config.name(home));
     match error.code {
         Code::RunNotFound | Code::RunNotExecutable => error,

@@ -1,10 +1,10 @@
-//! The daemon's interface to the replicated log, whose state machine is [`holon_agreement`].
+//! The daemon's interface to the replicated log, whose state machine is [`holon_cluster_state`].
 //!
 //! A cluster that was upgraded from release 0.1.0 has no log until [`found`] creates it.
 //! `docs/internals/cluster.md` explains the protocol.
 
 mod founding;
-pub(super) mod grants;
+pub(crate) mod grants;
 mod replica;
 #[cfg(test)]
 mod tests;
@@ -14,8 +14,8 @@ use super::Cluster;
 use crossbeam_channel::Receiver;
 pub(crate) use founding::{awaits_finish, found, LogReport};
 pub(super) use founding::{heard, report};
-use holon_agreement::{Agreed, Entry, Outcome};
 use holon_api::{ApiError, Code};
+use holon_cluster_state::{Agreed, Entry, Outcome};
 use holon_raft::{Log, Status};
 use parking_lot::Mutex;
 pub(crate) use replica::{open, DIRECTORY};

@@ -1,7 +1,7 @@
 //! How the rest of the daemon learns of changes to the agreed state.
 
+use super::failover::verdict::DeathNotice;
 use super::record::JobRecord;
-use super::verdict::DeathNotice;
 
 /// Runs of a job that have ended, or were replaced by a run on another home.
 pub(crate) struct Superseded {

@@ -6,40 +6,26 @@
 
 pub(crate) mod agreement;
 pub(crate) mod calls;
-pub(crate) mod carried;
-pub(crate) mod checkpoints;
-pub(crate) mod condition;
-pub(crate) mod cordons;
-pub(crate) mod ending;
-pub(crate) mod evidence;
-pub(crate) mod guests;
-pub(crate) mod lease;
+pub(crate) mod failover;
 pub(crate) mod listener;
-pub(crate) mod load;
 pub(crate) mod membership;
-pub(crate) mod merge;
-pub(crate) mod number;
-pub(crate) mod peers;
-pub(crate) mod reconcile;
+pub(crate) mod nodes;
 pub(crate) mod record;
 pub(crate) mod requests;
 pub(crate) mod service;
-pub(crate) mod siting;
 pub(crate) mod state;
-pub(crate) mod store;
 pub(crate) mod table;
-pub(crate) mod takeover;
-pub(crate) mod verdict;
-pub(crate) mod vitals;
 mod votes;
 
 use crate::node::Node;
 use crate::rpc::{Handlers, Transport};
+use failover::{lease, siting};
 use listener::Listener;
+use nodes::condition;
 use parking_lot::Mutex;
 use state::State;
 use std::sync::{Arc, OnceLock};
-use store::Written;
+use table::store::Written;
 
 /// This node's view of the cluster, and its means to call other nodes.
 pub(crate) struct Cluster {

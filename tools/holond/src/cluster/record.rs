@@ -1,9 +1,13 @@
 //! The record of a job, which every node replicates.
 
-use super::checkpoints::{Checkpoints, Failing};
-use super::ending::Ending;
+pub(crate) mod carried;
+pub(crate) mod checkpoints;
+pub(crate) mod ending;
+
 use crate::config::Config;
 use crate::host::users::Account;
+use checkpoints::{Checkpoints, Failing};
+use ending::Ending;
 use holon_api::request::{Limit, Resources, Restart, RunSpec};
 use holon_api::rows::JobRow;
 use holon_api::ProcessId;
@@ -121,7 +125,7 @@ pub(crate) struct JobRecord {
     pub(crate) is_portable: bool,
     /// The directories that move with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) carried: Vec<super::carried::Carried>,
+    pub(crate) carried: Vec<carried::Carried>,
     /// Its own IP addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<ipnet::IpNet>,

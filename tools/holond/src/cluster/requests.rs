@@ -1,12 +1,13 @@
 //! The requests that keep the agreed state consistent, and their handlers.
 
-use super::cordons::{self, CordonUpdate};
-use super::load::{self, NodeInfo};
 use super::membership::Sets;
-use super::peers::{self, Hello};
+use super::nodes::cordons::{self, CordonUpdate};
+use super::nodes::load::{self, NodeInfo};
+use super::nodes::peers::{self, Hello};
 use super::record::JobRecord;
+use super::table::merge;
 use super::votes::{self, Vote};
-use super::{merge, Cluster};
+use super::Cluster;
 use crate::rpc::request;
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
@@ -108,7 +109,7 @@ pub(crate) struct TakeOver {
 request!(TakeOver => ());
 
 /// Like [`TakeOver`], for a job that continues from its last checkpoint. The receiver may first
-/// have to fetch that. [`crate::relocate`] handles it.
+/// have to fetch that. [`crate::home_move`] handles it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ResumeJob {
     pub(crate) job: u32,
@@ -137,7 +138,7 @@ pub(crate) struct ForgetJob {
 request!(ForgetJob => ());
 
 /// Asks the target of an interrupted move to kill what has arrived. If it has become the home, it
-/// returns its record instead. [`crate::relocate`] handles it.
+/// returns its record instead. [`crate::home_move`] handles it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AbandonArrival {
     pub(crate) job: u32,

@@ -1,13 +1,13 @@
 //! The state of the cluster as this node knows it, and the queries that most callers need.
 
-use super::cordons::Cordons;
-use super::guests::Refusal;
-use super::load::NodeInfo;
 use super::membership::{Member, Membership};
+use super::nodes::cordons::Cordons;
+use super::nodes::guests::Refusal;
+use super::nodes::load::NodeInfo;
+use super::nodes::vitals::Vitals;
 use super::record::JobRecord;
 use super::requests::UpdateJobs;
 use super::table::JobTable;
-use super::vitals::Vitals;
 use super::Cluster;
 use crate::config::{Config, Shared};
 use crate::host::cgroup::Instance;

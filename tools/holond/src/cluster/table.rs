@@ -1,5 +1,10 @@
 //! The table of all jobs known to this node, and the state of job number allocation.
 
+pub(crate) mod merge;
+pub(crate) mod number;
+pub(crate) mod reconcile;
+pub(crate) mod store;
+
 use super::record::{JobRecord, JobState};
 use crossbeam_channel::{bounded, Receiver, Sender};
 use holon_api::arg;
@@ -11,7 +16,7 @@ use std::collections::BTreeMap;
 const ENDED_MAX: usize = 256;
 /// Numbers from here on are allocated without a quorum, a million for each slot. The ordinary
 /// numbers below wrap around.
-const LONELY_FIRST: u32 = holon_agreement::JOB_NUMBER_MAX + 1;
+const LONELY_FIRST: u32 = holon_cluster_state::JOB_NUMBER_MAX + 1;
 const LONELY_PER_SLOT: u32 = 1_000_000;
 /// How many ordinary numbers there are, from 1 on.
 const ORDINARY_COUNT: u32 = LONELY_FIRST - 1;
@@ -247,7 +252,7 @@ impl JobTable {
 
     /// Whether an ordinary number follows the last one, by at most half of the wrapping range.
     pub(crate) fn is_ahead(&self, job: u32) -> bool {
-        holon_agreement::is_ahead(job, self.last_number)
+        holon_cluster_state::is_ahead(job, self.last_number)
     }
 
     /// The jobs of a home that have not ended.

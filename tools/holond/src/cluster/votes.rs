@@ -4,13 +4,14 @@
 //! record. Of two concurrent candidates at most one succeeds, and a later one meets a node that has
 //! the record.
 
-use super::checkpoints::Stored;
-use super::lease::unaware;
+use super::failover::lease::unaware;
 use super::membership::Sets;
-use super::peers::FENCE_TIME;
+use super::nodes::peers::FENCE_TIME;
+use super::record::checkpoints::Stored;
 use super::record::{JobRecord, JobState};
 use super::requests::{AcceptRun, GetVote};
-use super::{store, Cluster};
+use super::table::store;
+use super::Cluster;
 use crate::rpc::QUERY_TIME;
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
@@ -84,7 +85,7 @@ pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
         // A majority has stored the start of a move or a reported exit, so this cannot miss one.
         let moving = vote.moving.take().filter(|it| it.is_newer_than(record));
         if let Some(later) = vote.later.take().or(moving) {
-            super::merge::take(cluster, vec![*later]);
+            super::table::merge::take(cluster, vec![*later]);
             return None;
         }
         gone.checkpoints.learn(vote.checkpoint);
@@ -116,7 +117,7 @@ pub(crate) fn accept(
 ) -> Result<(), ApiError> {
     let JobRecord { job, home, restarts, moving_to, .. } = record;
     let checkpoint = record.checkpoints.number();
-    super::merge::take(cluster, vec![record]);
+    super::table::merge::take(cluster, vec![record]);
     let is_it = |known: JobRecord| {
         (known.home, known.restarts, known.moving_to) == (home, restarts, moving_to)
             && known.checkpoints.number() >= checkpoint

@@ -4,8 +4,8 @@
 use super::hosting::{Guests, Hosting};
 use super::{lint, parse, text, Config, Encryption, NodeConfig, MODULE_PORT};
 use anyhow::{bail, ensure, Context, Result};
-use holon_agreement::nodes::{Listing, Nodes};
 use holon_api::id::SLOTS_MAX;
+use holon_cluster_state::nodes::{Listing, Nodes};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;

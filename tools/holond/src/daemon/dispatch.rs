@@ -2,17 +2,18 @@
 
 use super::Daemon;
 use crate::attach::{input, reattach};
-use crate::cluster::lease::eviction;
+use crate::balance::placement;
+use crate::cluster::failover::lease::eviction;
+use crate::cluster::failover::verdict::DeathNotice;
 use crate::cluster::listener::{Listener, Superseded};
-use crate::cluster::peers;
+use crate::cluster::nodes::peers;
 use crate::cluster::record::JobRecord;
-use crate::cluster::verdict::DeathNotice;
 use crate::host::tasks;
-use crate::job::{adopt, end, failure, namespaces, restart};
+use crate::job::lifecycle::{adopt, end, failure, restart};
+use crate::job::namespaces;
 use crate::kernel::event::{Down, Event};
 use crate::kernel::Device;
 use crate::migrate::tree;
-use crate::sched::placement;
 use crate::swap::{loss, monitor};
 use holon_api::rows::EventRow;
 use holon_uapi::proc as uapi;
@@ -92,7 +93,7 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess, object: Option<Stri
     let (kind, from, to) = match event.what {
         // The surrogate reports the ordinary exit of a body, so it needs no event.
         uapi::PEV_EXITED => return,
-        uapi::PEV_FROZEN => return daemon.relocator.on_frozen(event.job),
+        uapi::PEV_FROZEN => return daemon.transfers.on_frozen(event.job),
         uapi::PEV_FIRST_LISTED => return placement::prepare_all(&daemon.placement, event.job),
         uapi::PEV_WANTS_ROOM => {
             return placement::targets_wanted(&daemon.placement, event.job, event.detail != 0);

@@ -5,8 +5,8 @@
 //! are jobs. Work that sends nothing still runs every [`SLOW_TICKS`], which retries anything that
 //! failed.
 
+use crate::cluster::failover::takeover;
 use crate::cluster::record::JobState;
-use crate::cluster::takeover;
 use crate::job::Jobs;
 
 /// The interval of work that has no reason to run sooner.

@@ -2,12 +2,18 @@
 
 use super::pace::{Due, Pace, SLOW_TICKS};
 use super::Daemon;
-use crate::cluster::{load, peers, store, takeover, verdict, vitals, Cluster};
+use crate::balance::{placement, Balance};
+use crate::checkpoint::replicas;
+use crate::cluster::failover::{takeover, verdict};
+use crate::cluster::nodes::{load, peers, vitals};
+use crate::cluster::table::store;
+use crate::cluster::Cluster;
+use crate::home_move::{returns, settle};
 use crate::host::tasks;
-use crate::job::{end, fence, logout, logs, mirror, oom, service, stdio, writes};
-use crate::relocate::checkpoint::stored;
-use crate::relocate::{carry, displace, settle};
-use crate::sched::{balance::Balance, placement};
+use crate::job::lifecycle::{end, fence, logout, oom};
+use crate::job::{logs, mirror, stdio, writes};
+use crate::job_files::carry;
+use crate::lending::borrower;
 use crate::swap::monitor;
 use std::sync::mpsc::{channel, Receiver, TryRecvError};
 use std::sync::Arc;
@@ -107,20 +113,20 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         }
         if due.jobs {
             logs::cut(&daemon.jobs);
-            service::tick(&daemon.jobs);
+            daemon.supervision.tick();
             placement::prepare_peers(&daemon.placement);
             balancer.run(&daemon.balance, Balance::tick);
             mirrorer.run(&daemon.jobs, mirror::tick);
             reporter.run(&daemon.jobs, oom::report_all);
-            stored::loan::tick(&daemon.relocator);
-            stored::tick(&daemon.relocator);
+            borrower::tick(&daemon.lending);
+            replicas::tick(&daemon.checkpoints);
             if due.transitions {
-                sweeper.run(&daemon.relocator, stored::sweep);
+                sweeper.run(&daemon.checkpoints, replicas::sweep);
                 // Ending a job's processes can take long.
                 finisher.run(&daemon.jobs, end::finish_jobs);
-                settler.run(&daemon.relocator, settle::tick);
-                returner.run(&daemon.relocator, displace::tick);
-                carrier.run(&daemon.relocator, carry::tick);
+                settler.run(&daemon.home_moves, settle::tick);
+                returner.run(&daemon.home_moves, returns::tick);
+                carrier.run(&daemon.job_files, carry::tick);
             }
             end::end_leftovers(&daemon.jobs);
         }

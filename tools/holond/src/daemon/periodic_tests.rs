@@ -1,7 +1,7 @@
 //! Counts the requests that the periodic work sends.
 
 use super::*;
-use crate::cluster::load::NodeInfo;
+use crate::cluster::nodes::load::NodeInfo;
 use crate::rpc::CallError;
 use parking_lot::Mutex;
 

@@ -9,7 +9,7 @@ use super::spawn::{self, Pending};
 use crate::host::caller::Caller;
 use crate::host::sys;
 use crate::kernel::{Device, Stop};
-use crate::restore;
+use crate::restore_helper;
 use anyhow::Result;
 use holon_api::frame::{Connection, Frame};
 use nix::errno::Errno;
@@ -304,7 +304,7 @@ impl Init {
             Err(errno) => Some(spawn::failed(SpawnStep::Fork, errno)),
             Ok(ForkResult::Parent { child }) => Some(InitReply::Done { pid: child.as_raw() }),
             Ok(ForkResult::Child) => {
-                restore::run(device, wanted.image, self.arrival.is_some() && !self.is_return)
+                restore_helper::run(device, wanted.image, self.arrival.is_some() && !self.is_return)
             }
         }
     }

@@ -10,7 +10,7 @@
 
 use super::proto::{Proxied, Received};
 use crate::host::sys;
-use crate::restore::proxy::is_yield_request;
+use crate::restore_helper::proxy::is_yield_request;
 use holon_uapi::proc::PROXY_SAVED_GID;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;

@@ -7,6 +7,7 @@
 
 mod hook;
 mod local;
+pub(crate) mod recovery;
 mod watch;
 
 use super::Jobs;
@@ -34,7 +35,7 @@ const RELEASE_TIME: Duration = Duration::from_secs(20);
 const RELEASE_POLL_TIME: Duration = Duration::from_millis(100);
 
 /// Checks that a user may start a job with the addresses that it asks for.
-pub(super) fn check(jobs: &Jobs, spec: &RunSpec, uid: u32) -> Result<(), ApiError> {
+pub(crate) fn check(jobs: &Jobs, spec: &RunSpec, uid: u32) -> Result<(), ApiError> {
     let refused = |why: String| ApiError::new(Code::RunFailed, "cannot start the job", why);
     if spec.addresses.is_empty() {
         return Ok(());
@@ -70,7 +71,7 @@ fn is_allowed(ranges: &[IpNet], ip: IpAddr, uid: u32) -> bool {
 
 /// Fails if another job has one of the addresses of `job`. Its record must exist already, so that
 /// two jobs that start on one node at once see each other.
-pub(super) fn check_unused(jobs: &Jobs, job: u32, addresses: &[IpNet]) -> Result<(), ApiError> {
+pub(crate) fn check_unused(jobs: &Jobs, job: u32, addresses: &[IpNet]) -> Result<(), ApiError> {
     let state = jobs.cluster.state();
     let is_live = |it: &JobRecord| !it.state.is_over() || it.state == JobState::Fenced;
     for other in state.jobs.all().filter(|it| it.job != job && is_live(it)) {

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 /// Whether a job accepts further commands.
 #[derive(Default)]
-pub(super) struct Admission(Mutex<State>);
+pub(crate) struct Admission(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -17,11 +17,11 @@ struct State {
 }
 
 /// Held until a command has started or failed.
-pub(super) struct Starting<'a>(&'a Admission);
+pub(crate) struct Starting<'a>(&'a Admission);
 
 impl Admission {
     /// Returns `None` if the job is ending.
-    pub(super) fn begin(&self) -> Option<Starting<'_>> {
+    pub(crate) fn begin(&self) -> Option<Starting<'_>> {
         let mut state = self.0.lock();
         if state.is_closed {
             return None;

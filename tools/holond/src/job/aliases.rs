@@ -15,7 +15,7 @@ struct GetAliases {
 }
 request!(GetAliases => Vec<(FileId, FileId)>);
 
-pub(super) fn register(jobs: &Arc<Jobs>) {
+pub(crate) fn register(jobs: &Arc<Jobs>) {
     jobs.cluster.handlers.add(jobs, |jobs, GetAliases { job }, _| {
         Ok(jobs.node.device.iter().flat_map(|device| device.aliases(job)).flatten().collect())
     });

@@ -1,11 +1,11 @@
 //! Chooses the directories that a new job carries, and finds them when its namespaces are created.
-//! [`crate::relocate`] copies them.
+//! [`crate::home_move`] copies them.
 
-use super::start::cant;
+use super::lifecycle::start::cant;
 use super::Jobs;
-use crate::cluster::carried::Carried;
+use crate::cluster::record::carried::Carried;
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::store;
+use crate::cluster::table::store;
 use crate::host::restrictions::{protection, Restrictions};
 use crate::host::users::Account;
 use crate::host::{mounts, rights};
@@ -167,7 +167,7 @@ pub(crate) fn neighbour(jobs: &Jobs, job: u32, path: &Path) -> Option<u32> {
 
 /// The directories that a new job carries. If its working directory is among them, this resolves
 /// the symbolic links in `spec.cwd`, which the job will not see.
-pub(super) fn choose(
+pub(crate) fn choose(
     jobs: &Jobs,
     spec: &mut RunSpec,
     account: &Account,

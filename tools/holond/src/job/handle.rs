@@ -1,18 +1,19 @@
 //! The state that the modules of this folder share.
 
+use super::address::recovery;
 use super::inits::Inits;
-use super::session::Sessions;
-use super::streams::Restartables;
-use super::{
-    address_recovery, aliases, exec, fence, lost_memory, mirror, requests, rivals, service,
-};
+use super::lifecycle::{exec, fence, lost_memory, rivals};
+use super::stdio::session::Sessions;
+use super::stdio::streams::Restartables;
+use super::supervisor::Supervisor;
+use super::{aliases, mirror, requests};
 use crate::cluster::Cluster;
 use crate::host::ps::Commands;
 use crate::node::Node;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicU32;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// What this node has of jobs, apart from their replicated records.
 pub(crate) struct Jobs {
@@ -28,13 +29,14 @@ pub(crate) struct Jobs {
     pub(crate) memory_victims: lost_memory::Victims,
     /// Writes back the carried directories of a job whose processes have exited. It returns false
     /// if another thread is busy with them.
-    pub(crate) deliver_results: std::sync::OnceLock<Box<dyn Fn(u32) -> bool + Send + Sync>>,
+    pub(crate) deliver_results: OnceLock<Box<dyn Fn(u32) -> bool + Send + Sync>>,
     /// Held while a login looks for its job or creates it.
     pub(super) login_turns: crate::host::turns::Turns,
     pub(super) mirror: mirror::Mirror,
-    pub(super) checks: service::Checks,
+    pub(crate) checks: super::checks::Checks,
+    supervisor: OnceLock<Arc<dyn Supervisor>>,
     pub(super) fences: fence::Fences,
-    pub(super) address_holds: address_recovery::Holds,
+    pub(super) address_holds: recovery::Holds,
     pub(super) lost: Mutex<BTreeSet<(u32, u32)>>,
     pub(super) trimmed: Mutex<HashMap<u32, u64>>,
     pub(super) unaccepted: Mutex<BTreeSet<u32>>,
@@ -59,8 +61,9 @@ impl Jobs {
             login_turns: Default::default(),
             mirror: mirror::Mirror::default(),
             checks: Default::default(),
+            supervisor: OnceLock::new(),
             fences: Default::default(),
-            address_holds: address_recovery::Holds::default(),
+            address_holds: recovery::Holds::default(),
             lost: Mutex::default(),
             trimmed: Mutex::default(),
             unaccepted: Mutex::default(),
@@ -70,8 +73,15 @@ impl Jobs {
         aliases::register(&jobs);
         mirror::register(&jobs);
         rivals::register(&jobs);
-        service::change::register(&jobs);
         jobs
+    }
+
+    pub(crate) fn set_supervisor(&self, supervisor: Arc<dyn Supervisor>) {
+        assert!(self.supervisor.set(supervisor).is_ok(), "there is only one supervisor");
+    }
+
+    pub(super) fn supervisor(&self) -> &dyn Supervisor {
+        &**self.supervisor.get().expect("the supervisor is set at startup")
     }
 
     /// The job and PID of each process whose body was lost with its node.

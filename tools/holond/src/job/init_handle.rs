@@ -38,7 +38,7 @@ pub(crate) struct InitHandle {
     pub(super) oom_kills: Mutex<u64>,
     /// Whether the job was sent a signal that asks it to end.
     pub(super) stop_requested: AtomicBool,
-    pub(super) admission: Admission,
+    pub(crate) admission: Admission,
     process: OwnedFd,
     socket: PathBuf,
     connection: Mutex<Arc<Connection>>,

@@ -1,8 +1,9 @@
 //! Lists the job processes on this node, counts what remains for a drain, and removes idle job
 //! namespaces.
 
-use super::{end, Jobs};
-use crate::cluster::load;
+use super::lifecycle::end;
+use super::Jobs;
+use crate::cluster::nodes::load;
 use crate::host::{cgroup, ps};
 use holon_api::rows::{ProcessRow, Remaining, WaitsFor};
 use holon_api::{ApiError, Code, ProcessId, ProcessState};

@@ -2,12 +2,13 @@
 
 pub(crate) mod reach;
 
+use super::lifecycle::restart::STOP_SIGNALS;
 use super::logs::NOTICE;
-use super::restart::STOP_SIGNALS;
 use super::{stdio, Jobs};
-use crate::cluster::checkpoints::CommittedExit;
+use crate::cluster::failover::takeover;
+use crate::cluster::record::checkpoints::CommittedExit;
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::{takeover, Cluster};
+use crate::cluster::Cluster;
 use crate::host::time::now_rfc3339;
 use crate::host::users::Account;
 use anyhow::{ensure, Result};
@@ -33,7 +34,7 @@ const TEXT_LEN_MAX: usize = 300;
 const AMOUNT_MAX: u64 = 1 << 46;
 
 /// Checks a request with `--may-leave`, and sets the options that it implies.
-pub(super) fn admit(spec: &mut RunSpec, account: &Account) -> Result<(), ApiError> {
+pub(crate) fn admit(spec: &mut RunSpec, account: &Account) -> Result<(), ApiError> {
     if !spec.may_leave {
         return Ok(());
     }
@@ -191,7 +192,7 @@ fn current(jobs: &Jobs, job: u32) -> Option<Arc<Mutex<Absence>>> {
 }
 
 /// Queues a signal for a job's lender, and returns whether it has one.
-pub(super) fn signal(jobs: &Jobs, job: u32, signal: i32) -> Result<bool> {
+pub(crate) fn signal(jobs: &Jobs, job: u32, signal: i32) -> Result<bool> {
     let Some(absence) = current(jobs, job) else { return Ok(false) };
     let mut absence = absence.lock();
     let has_room = absence.signals.len() - absence.delivered < UNDELIVERED_MAX;

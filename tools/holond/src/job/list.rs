@@ -3,10 +3,10 @@
 use super::inventory::Survey;
 use super::requests::SurveyProcesses;
 use super::Jobs;
-use crate::cluster::checkpoints::unprotected;
+use crate::cluster::nodes::vitals;
+use crate::cluster::record::checkpoints::unprotected;
 use crate::cluster::record::JobState;
 use crate::cluster::service::waits_for;
-use crate::cluster::vitals;
 use crate::host::ps;
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{JobRow, List, ProcessRow};

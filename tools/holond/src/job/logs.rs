@@ -3,12 +3,18 @@
 //! When a log exceeds its limit, its older part is discarded. This is never silent: the file then
 //! starts with a notice, the job record is marked, and an event is logged once.
 
-use super::held_log::{self, HELD_LEN_MAX, LOG_LEN_MAX};
-use super::{end, final_log, Jobs};
-use crate::cluster::checkpoints::LogMark;
+pub(crate) mod final_log;
+pub(crate) mod held;
+pub(crate) mod held_log;
+pub(crate) mod reader;
+
+use super::lifecycle::end;
+use super::Jobs;
+use crate::cluster::record::checkpoints::LogMark;
 use crate::cluster::record::{log_path, JobRecord, JobState, LOG_DIR};
 use crate::host::tasks;
 use crate::host::time::age;
+use held_log::{HELD_LEN_MAX, LOG_LEN_MAX};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use holon_uapi::proc::ROLE_SURROGATE;

@@ -5,7 +5,7 @@
 //! each surrogate the CPU time of its process, and has the init keep a proxy for each process that
 //! has no surrogate. A job that is entirely at home causes no requests.
 
-pub(super) mod signals;
+pub(crate) mod signals;
 
 use super::{inventory, Jobs};
 use crate::host::proc_status;
@@ -77,7 +77,7 @@ impl Mirror {
 }
 
 /// Adds the handlers of this file.
-pub(super) fn register(jobs: &Arc<Jobs>) {
+pub(crate) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
     handlers.add(jobs, |jobs, DescribeProcesses { job }, _| {
         let known = jobs.node.device.as_ref().and_then(|device| device.processes().ok());

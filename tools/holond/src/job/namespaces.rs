@@ -1,19 +1,21 @@
 //! Creates the namespaces of a job on this node, and starts the restore helpers in them.
 
 use super::init_handle::InitHandle;
+use super::lifecycle::{end, fence};
 use super::requests::{ReadClocks, ReadJobClocks};
 use super::writes::Scope;
-use super::{address, aliases, end, fence, inits, pids, service, Jobs};
+use super::{address, aliases, inits, pids, Jobs};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::GetJob;
-use crate::cluster::store;
+use crate::cluster::table::store;
 use crate::host::cgroup::Instance;
 use crate::host::clock::{self, Clocks};
 use crate::host::{mounts, shortage};
 use crate::init::carried::Source;
 use crate::init::proto::{InitConfig, InitReply, InitRequest, Portable, View};
 use crate::init::sandbox;
-use crate::restore::failed_at;
+use crate::init::scratch::Scratch;
+use crate::restore_helper::failed_at;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{Context, Result};
 use holon_api::{ApiError, Code};
@@ -67,7 +69,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
                     nfs,
                     log,
                     carried,
-                    scratch: service::scratch(record),
+                    scratch: scratch(record),
                     has_node_etc: true,
                     shared_etc: None,
                     will_return: false,
@@ -311,5 +313,15 @@ pub(crate) fn restore(jobs: &Arc<Jobs>, event: &holon_uapi::proc::EvRestore) {
         }
         Ok(_) => failed(Errno::EIO, "unexpected reply from the job's init"),
         Err(error) => failed(Errno::EIO, &format!("{error:#}")),
+    }
+}
+
+/// The directories that a job's init creates if it is a service.
+pub(crate) fn scratch(record: &JobRecord) -> Scratch {
+    Scratch {
+        paths: record.service.iter().flat_map(|it| it.settings.scratch.clone()).collect(),
+        uid: record.account.uid,
+        gid: record.account.gid,
+        mount_points: record.volumes().iter().map(|it| crate::volume::mount_point(it)).collect(),
     }
 }

@@ -21,7 +21,7 @@ const ASK_TIME: Duration = Duration::from_millis(500);
 const BLOCK: u32 = 64;
 
 /// Asks all peers at once. A node cannot know whether the job ran on it before its last boot.
-pub(super) fn ask(jobs: &Arc<Jobs>, record: &JobRecord) -> Vec<u32> {
+pub(crate) fn ask(jobs: &Arc<Jobs>, record: &JobRecord) -> Vec<u32> {
     // A run ends with the init on its home, so a new init there has no earlier PIDs to avoid.
     if record.home == jobs.node.own() || record.state == JobState::Starting {
         return Vec::new();

@@ -1,8 +1,9 @@
 //! The requests about the processes and namespaces of jobs, and their handlers.
 
-use super::log_reader::{self, Chunk, Cursor};
-use super::session::{deliver, SessionOutput};
-use super::{end, failure, inventory, lent, lost_memory, namespaces, oom, pids, restart, Jobs};
+use super::lifecycle::{end, failure, lost_memory, oom, restart};
+use super::logs::reader::{self, Chunk, Cursor};
+use super::stdio::session::{deliver, SessionOutput};
+use super::{inventory, lent, namespaces, pids, Jobs};
 use crate::cluster::record::JobState;
 use crate::cluster::requests::{ForgetJob, TakeOver};
 use crate::host::cgroup::Instance;
@@ -190,9 +191,8 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     });
     handlers.add(jobs, |_, ReadClocks, _| Ok(Clocks::now()));
     handlers.add(jobs, |jobs, ReadJobClocks { job }, _| namespaces::clocks(jobs, job));
-    handlers.add(jobs, |jobs, ReadLog { job, cursor, wait }, _| {
-        log_reader::read(jobs, job, cursor, wait)
-    });
+    handlers
+        .add(jobs, |jobs, ReadLog { job, cursor, wait }, _| reader::read(jobs, job, cursor, wait));
     handlers.add(jobs, |jobs, ListPids { instance, slot }, _| Ok(pids::here(jobs, instance, slot)));
     handlers.add(jobs, |jobs, ListProcesses, _| inventory::rows(jobs));
     handlers.add(jobs, |jobs, SurveyProcesses, _| {

@@ -1,5 +1,9 @@
 //! Creates the standard streams of a job's command: a log file, pipes or a pseudo-terminal.
 
+pub(crate) mod fd_store;
+pub(crate) mod session;
+pub(crate) mod streams;
+
 use crate::cluster::record::{log_path, LOG_DIR};
 use crate::host::users::Account;
 use crate::host::{sys, tty};

@@ -12,8 +12,9 @@ mod tests;
 
 pub(crate) use history::Author;
 
-use super::{fd_store, Jobs};
-use crate::cluster::checkpoints::Stored;
+use super::stdio::fd_store;
+use super::Jobs;
+use crate::cluster::record::checkpoints::Stored;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::cgroup::{self, Instance};
 use crate::host::tasks;

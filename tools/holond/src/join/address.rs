@@ -1,11 +1,11 @@
 //! `holond set-address`, which lets nodes find each other after all addresses have changed.
 
 use super::list;
-use crate::cluster::store::STATE_DIR;
+use crate::cluster::table::store::STATE_DIR;
 use crate::config::{self, joined, Config};
 use crate::lifecycle::teardown;
 use anyhow::{ensure, Context, Result};
-use holon_agreement::nodes::Nodes;
+use holon_cluster_state::nodes::Nodes;
 use std::net::SocketAddr;
 use std::path::Path;
 

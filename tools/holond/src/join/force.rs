@@ -2,7 +2,7 @@
 
 use super::{list, refused, Members};
 use crate::cluster::agreement;
-use crate::cluster::store::STATE_DIR;
+use crate::cluster::table::store::STATE_DIR;
 use crate::config::{self, joined, Config};
 use crate::lifecycle::teardown;
 use crate::rpc::{request, ACTION_TIME};

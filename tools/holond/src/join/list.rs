@@ -2,15 +2,16 @@
 //! with it.
 
 use super::{refused, Members};
-use crate::cluster::{agreement, store};
+use crate::cluster::agreement;
+use crate::cluster::table::store;
 use crate::config::joined::{self, LIST_FILE};
 use crate::rpc::{request, ACTION_TIME};
 use crate::swap::loss;
 use crate::wireguard;
 use anyhow::{Context, Result};
-use holon_agreement::nodes::{Change, Nodes};
-use holon_agreement::{Entry, Outcome};
 use holon_api::{ApiError, Code};
+use holon_cluster_state::nodes::{Change, Nodes};
+use holon_cluster_state::{Entry, Outcome};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use super::{failed, refused, Members};
 use crate::cluster::agreement;
-use crate::cluster::lease::{self, Reach};
+use crate::cluster::failover::lease::{self, Reach};
 use crate::cluster::record::JobRecord;
 use crate::lifecycle::teardown;
 use crate::rpc::{request, ACTION_TIME};

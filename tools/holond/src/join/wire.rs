@@ -6,8 +6,8 @@
 
 use super::token::{random, Secret};
 use hmac::{Hmac, Mac};
-use holon_agreement::nodes::Nodes;
 use holon_api::{ApiError, Code};
+use holon_cluster_state::nodes::Nodes;
 use rustix::io::Errno;
 use rustix::net::{self, sockopt, AddressFamily, SocketFlags, SocketType};
 use serde::{Deserialize, Serialize};

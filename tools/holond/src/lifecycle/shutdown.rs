@@ -7,14 +7,16 @@
 
 use super::teardown::Remaining;
 use crate::cluster::record::JobRecord;
-use crate::cluster::store;
+use crate::cluster::table::store;
 use crate::config;
+use crate::drain::evacuate;
+use crate::home_move::returns;
 use crate::host::cgroup::{self, Instance};
 use crate::host::{systemd, tasks, text};
-use crate::job::{end, service, Jobs};
+use crate::job::lifecycle::end;
+use crate::job::Jobs;
 use crate::kernel::Device;
-use crate::relocate::displace;
-use crate::sched::drain::evacuate;
+use crate::service;
 use crate::swap::monitor;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::frame::Connection;
@@ -84,7 +86,7 @@ fn clear_node(end: Instant) {
     if far != 0 {
         log::warn!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256));
     }
-    displace::save_temporary_files(extend_timeout);
+    returns::save_temporary_files(extend_timeout);
 }
 
 fn extend_timeout(time: Duration) {

@@ -2,13 +2,13 @@
 //! machine.
 
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::store;
+use crate::cluster::table::store;
 use crate::config::{self, Config};
 use crate::host::cgroup::{self, Instance};
 use crate::host::{nfs_cleanup, systemd};
-use crate::job::logout;
+use crate::job::lifecycle::logout;
 use crate::kernel::module;
-use crate::{relocate, volume, wireguard};
+use crate::{job_files, volume, wireguard};
 use anyhow::{ensure, Context, Result};
 use std::collections::HashMap;
 use std::fs;
@@ -76,7 +76,7 @@ pub(crate) fn clean_up_nfs() {
 /// Runs after the daemon has stopped: logs what keeps running, or unloads the module at shutdown.
 pub fn ended() -> Result<()> {
     clean_up_nfs();
-    relocate::remove_write_traces();
+    job_files::remove_write_traces();
     if let Some(names) = Remaining::look().names() {
         log::warn!("still running without holond: {names}");
     }

@@ -1,10 +1,11 @@
 //! The metrics. `docs/guide/monitoring.md` lists them, and none may name a user or a command.
 
-use crate::cluster::checkpoints::unprotected;
-use crate::cluster::{load, Cluster};
+use crate::cluster::nodes::load;
+use crate::cluster::record::checkpoints::unprotected;
+use crate::cluster::Cluster;
+use crate::drain::operation::Drains;
 use crate::host::time::age;
 use crate::job::Jobs;
-use crate::sched::drain::operation::Drains;
 use crate::swap::{self, Swap};
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::family::Family;

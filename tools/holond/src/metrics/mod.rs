@@ -4,8 +4,8 @@ mod collect;
 mod http;
 mod services;
 
+use crate::drain::operation::Drains;
 use crate::job::Jobs;
-use crate::sched::drain::operation::Drains;
 use crate::swap::Swap;
 use std::net::TcpListener;
 use std::sync::Arc;

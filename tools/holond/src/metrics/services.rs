@@ -1,8 +1,9 @@
 //! The metrics of services and mirrors. Every node reports all of them, so that their series do not
 //! disappear with a node.
 
-use crate::cluster::{condition, Cluster};
-use crate::notify;
+use crate::cluster::nodes::condition;
+use crate::cluster::Cluster;
+use crate::service::notify;
 use holon_api::id::job_name;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;

@@ -7,8 +7,9 @@
 use super::outcome::MoveError;
 use super::requests::Migrate;
 use super::{tree, Migrator};
+use crate::cluster::nodes::load;
 use crate::cluster::requests::GetLoad;
-use crate::cluster::{load, Cluster};
+use crate::cluster::Cluster;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::Moved;
 use holon_api::{ApiError, Code, ProcessId};

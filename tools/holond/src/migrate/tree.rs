@@ -4,7 +4,7 @@
 use super::executor::{MOVE_TIME, RESULT_TIME};
 use super::outcome::{Inspection, MoveError};
 use super::{descendants, Migrator};
-use crate::cluster::load;
+use crate::cluster::nodes::load;
 use crate::host::{ps, tasks};
 use crate::init::portable::STUB_LISTING;
 use crate::job::requests::{Prepare, SetCommand};
@@ -267,7 +267,7 @@ fn outcome(
     };
     Ok(match Refusal::from_event(&event) {
         None => Ok(Moved {
-            process: crate::job::end::process(event.job, event.pid),
+            process: crate::job::lifecycle::end::process(event.job, event.pid),
             from: migrator.node.name().into(),
             to: migrator.node.config.name(event.to),
             freeze_us: event.freeze_us,
@@ -428,7 +428,7 @@ pub(crate) fn on_migrated(migrator: &Migrator, event: EvMigrated) {
     let done = why.is_none();
     migrator.node.note(EventRow {
         kind: if done { EventKind::MigrateDone } else { EventKind::MigrateFailed }.into(),
-        process: Some(crate::job::end::process(event.job, event.pid)),
+        process: Some(crate::job::lifecycle::end::process(event.job, event.pid)),
         job: Some(event.job),
         from: Some(migrator.node.config.name(event.from)),
         to: Some(migrator.node.config.name(event.to)),

@@ -2,7 +2,7 @@
 
 use super::blast::Named;
 use super::{loss, scope, Swap};
-use crate::job::{lost_memory, restart};
+use crate::job::lifecycle::{lost_memory, restart};
 use crate::kernel::event::Lost;
 use crate::kernel::Device;
 use parking_lot::{Mutex, MutexGuard};

@@ -8,7 +8,7 @@ mod buffer;
 mod classify;
 mod requests;
 mod sampler;
-mod serve;
+pub(crate) mod serve;
 mod thread;
 
 pub(crate) use requests::register;

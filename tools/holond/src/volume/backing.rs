@@ -6,7 +6,7 @@
 
 use super::catalog::Named;
 use super::device::{self, run};
-use crate::cluster::store::{self, STATE_DIR};
+use crate::cluster::table::store::{self, STATE_DIR};
 use crate::host::sys;
 use anyhow::{ensure, Context, Result};
 use std::fs::{self, DirBuilder, File};

@@ -9,8 +9,8 @@ use super::{device, keeper, owner};
 use crate::cluster::Cluster;
 use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
-use holon_agreement::volumes::{id_of, key, FileSystem, Refusal, Storage, Volume};
 use holon_api::volume::VolumeSpec;
+use holon_cluster_state::volumes::{id_of, key, FileSystem, Refusal, Storage, Volume};
 use std::time::Duration;
 
 const OVERWRITE: &str = "add --overwrite to destroy it";

@@ -2,7 +2,7 @@
 
 use crate::host::sys;
 use anyhow::{ensure, Context, Result};
-use holon_agreement::volumes::FileSystem;
+use holon_cluster_state::volumes::FileSystem;
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsFd;

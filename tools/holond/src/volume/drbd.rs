@@ -7,7 +7,7 @@ use super::netlink::{self, Link};
 use super::stamp;
 use crate::config::Config;
 use anyhow::{ensure, Context, Result};
-use holon_agreement::volumes::{FileSystem, Mirror, Replica, Storage};
+use holon_cluster_state::volumes::{FileSystem, Mirror, Replica, Storage};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -331,7 +331,7 @@ pub(crate) fn shut_down() {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use holon_agreement::volumes::Volume;
+    use holon_cluster_state::volumes::Volume;
 
     fn ext4(uuid: &str) -> FileSystem {
         FileSystem { kind: "ext4".into(), uuid: uuid.into() }

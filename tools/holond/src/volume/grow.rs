@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::host::sys;
 use crate::rpc::ACTION_TIME;
 use anyhow::{ensure, Context, Result};
-use holon_agreement::volumes::{Refusal, Storage};
+use holon_cluster_state::volumes::{Refusal, Storage};
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;

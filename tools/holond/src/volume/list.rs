@@ -6,8 +6,8 @@ use super::drbd::{Data, Resource, Status};
 use super::requests::{GetMirrors, GetRestored};
 use crate::cluster::Cluster;
 use crate::rpc::QUERY_TIME;
-use holon_agreement::volumes::{Replica, Stamp, Storage};
 use holon_api::volume::VolumeRow;
+use holon_cluster_state::volumes::{Replica, Stamp, Storage};
 use std::collections::BTreeMap;
 
 pub(super) fn devices(cluster: &Cluster, named: &Named) -> Vec<String> {

@@ -10,7 +10,7 @@ use crate::cluster::{agreement, Cluster};
 use crate::host::cgroup::Instance;
 use crate::host::tasks;
 use anyhow::Result;
-use holon_agreement::volumes::{Stamp, Storage};
+use holon_cluster_state::volumes::{Stamp, Storage};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;

@@ -5,12 +5,12 @@ use super::commands::new_secret;
 use super::drbd::{Data, Resource, Status};
 use super::requests::{GetMirrors, VerifyReplica};
 use super::{owner, repair, stamp};
-use crate::cluster::lease::{self, Reach};
+use crate::cluster::failover::lease::{self, Reach};
 use crate::cluster::Cluster;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{bail, ensure, Context, Result};
-use holon_agreement::volumes::{Action, Refusal, Stamp};
 use holon_api::EventKind;
+use holon_cluster_state::volumes::{Action, Refusal, Stamp};
 use std::sync::Arc;
 
 /// Whether the other copy must be verified before it connects. A resynchronization would give it

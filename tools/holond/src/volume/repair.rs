@@ -5,7 +5,7 @@ use super::drbd::{Resource, Status};
 use super::{device, mount, owner, stamp};
 use crate::cluster::Cluster;
 use anyhow::{ensure, Context, Result};
-use holon_agreement::volumes::Action;
+use holon_cluster_state::volumes::Action;
 use rustix::mount::{move_mount, MoveMountFlags};
 use std::path::Path;
 

@@ -3,7 +3,7 @@
 use super::device;
 use crate::host::sys;
 use anyhow::{anyhow, bail, ensure, Context, Result};
-use holon_agreement::volumes::{next_step, Step};
+use holon_cluster_state::volumes::{next_step, Step};
 use std::fs::File;
 use std::os::fd::AsFd;
 

@@ -9,7 +9,7 @@ use super::drbd::{Resource, Status};
 use crate::cluster::Cluster;
 use crate::host::sys;
 use anyhow::{bail, Context, Result};
-use holon_agreement::volumes::{Action, Stamp};
+use holon_cluster_state::volumes::{Action, Stamp};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use std::fs::{self, File};
 use std::io;

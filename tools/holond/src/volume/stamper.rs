@@ -6,7 +6,7 @@
 use super::{mount, stamp};
 use crate::init::portable::below;
 use anyhow::{Context, Result};
-use holon_agreement::volumes::Stamp;
+use holon_cluster_state::volumes::Stamp;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};

@@ -39,7 +39,7 @@ mod tests {
     use crate::config::Config;
 
     /// Three nodes with keys, the first of them ours.
-    pub(super) fn config() -> Config {
+    pub(crate) fn config() -> Config {
         let node = |slot: u32, key: &str| {
             let n = slot + 1;
             format!(

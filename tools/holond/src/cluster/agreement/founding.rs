@@ -5,11 +5,12 @@
 
 use super::{append, grants, is_open, raft, status, update_voters, wait_until_open};
 use crate::cluster::state::State;
-use crate::cluster::{store, Cluster};
+use crate::cluster::table::store;
+use crate::cluster::Cluster;
 use crate::rpc::ACTION_TIME;
 use anyhow::Context;
-use holon_agreement::Entry;
 use holon_api::{ApiError, Code};
+use holon_cluster_state::Entry;
 use holon_raft::NodeId;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;

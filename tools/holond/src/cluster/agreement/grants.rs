@@ -2,9 +2,10 @@
 
 use super::{is_open, propose, read, sync, unavailable};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::{merge, service, store, Cluster};
-use holon_agreement::{Claim, Entry, Grant, Outcome, Position, JOB_NUMBER_MAX};
+use crate::cluster::table::{merge, store};
+use crate::cluster::{service, Cluster};
 use holon_api::ApiError;
+use holon_cluster_state::{Claim, Entry, Grant, Outcome, Position, JOB_NUMBER_MAX};
 use std::sync::Arc;
 
 pub(crate) fn position(record: &JobRecord) -> Position {

@@ -2,12 +2,12 @@
 
 use super::{founding, raft, read, status, unavailable};
 use crate::cluster::membership::Voters;
-use crate::cluster::vitals::{self, Stall};
+use crate::cluster::nodes::vitals::{self, Stall};
 use crate::cluster::Cluster;
 use crate::rpc::request;
 use anyhow::{ensure, Context};
 use crossbeam_channel::{bounded, Receiver, Sender};
-use holon_agreement::Agreed;
+use holon_cluster_state::Agreed;
 use holon_raft::{Log, Machine, Network, Options};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

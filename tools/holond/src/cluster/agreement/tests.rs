@@ -1,11 +1,13 @@
 //! Three daemons in one process, with real logs on disk.
 
 use super::*;
-use crate::cluster::checkpoints::Stored;
+use crate::cluster::failover::takeover::{self, Unclaimed};
+use crate::cluster::nodes::peers;
+use crate::cluster::record::checkpoints::Stored;
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::takeover::{self, Unclaimed};
-use crate::cluster::{membership, number, peers, votes};
+use crate::cluster::table::number;
+use crate::cluster::{membership, votes};
 use crate::rpc::{CallError, Envelope};
 use holon_api::request::Restart;
 use parking_lot::Mutex;
@@ -116,7 +118,7 @@ fn job_numbers_survive_the_loss_of_the_leader_and_of_its_disk() {
     nodes.power_off(second);
     assert_eq!(nodes.number(leader), 5);
     nodes.power_off(third);
-    assert!(nodes.number(leader) > holon_agreement::JOB_NUMBER_MAX, "it needs no quorum");
+    assert!(nodes.number(leader) > holon_cluster_state::JOB_NUMBER_MAX, "it needs no quorum");
 }
 
 #[test]
@@ -203,7 +205,7 @@ fn a_service_without_a_grant_is_ended_instead_of_restarted() {
     node.state().jobs.merge(old.clone());
     assert_eq!(takeover::claim(&node, &takeover::next_run(&old, 0)), Err(Unclaimed::Revoked));
     assert!(!takeover::is_accepted(&node, &old), "a change must not renew its grant");
-    crate::cluster::load::refresh_loads(&node);
+    crate::cluster::nodes::load::refresh_loads(&node);
     eventually("its end", || {
         takeover::tick(&node);
         node.job(JOB).is_some_and(|it| it.state == JobState::Ended)

@@ -2,10 +2,13 @@
 
 use super::{founding, grants, is_open, propose, raft, read, status, unavailable};
 use super::{update_voters, watch};
-use crate::cluster::{lease, peers, store, takeover, Cluster};
+use crate::cluster::failover::{lease, takeover};
+use crate::cluster::nodes::peers;
+use crate::cluster::table::store;
+use crate::cluster::Cluster;
 use crossbeam_channel::select;
-use holon_agreement::{Entry, Grant, Position};
 use holon_api::ApiError;
+use holon_cluster_state::{Entry, Grant, Position};
 use holon_raft::Slots;
 use std::cell::Cell;
 use std::collections::BTreeMap;

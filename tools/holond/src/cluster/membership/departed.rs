@@ -4,7 +4,8 @@
 //! This is only valid until the module sees the node again, so the list is kept in `/run` together
 //! with the incarnations of the module and of each node.
 
-use crate::cluster::{store, Cluster};
+use crate::cluster::table::store;
+use crate::cluster::Cluster;
 use crate::kernel::Device;
 use anyhow::Result;
 use parking_lot::Mutex;

@@ -2,8 +2,9 @@
 //! on it at once.
 
 use super::Member;
-use crate::cluster::peers::{self, MembershipReport};
-use crate::cluster::{agreement, store, Cluster};
+use crate::cluster::nodes::peers::{self, MembershipReport};
+use crate::cluster::table::store;
+use crate::cluster::{agreement, Cluster};
 use crate::config::{Config, PATH};
 use anyhow::{Context, Result};
 use std::path::Path;

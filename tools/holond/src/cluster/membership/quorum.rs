@@ -80,7 +80,7 @@ mod tests {
     use crate::cluster::requests::GetJob;
     use crate::config::Members;
     use crate::host::users;
-    use crate::job::start;
+    use crate::job::lifecycle::start;
     use crate::rpc::ACTION_TIME;
     use holon_api::request::{Restart, RunSpec};
 

@@ -1,9 +1,9 @@
 //! The relations between services, and the order in which they start.
 
+use crate::cluster::nodes::vitals;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::state::State;
 use crate::cluster::table::JobTable;
-use crate::cluster::vitals;
 use holon_api::service::{Health, Mode};
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;

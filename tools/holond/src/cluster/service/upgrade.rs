@@ -1,7 +1,9 @@
 //! Keeps modes, rollbacks and relations between services out of a cluster that has a node of
 //! release 0.2.0. That node would drop them, and restart a stopped service.
 
-use crate::cluster::{load, store, Cluster};
+use crate::cluster::nodes::load;
+use crate::cluster::table::store;
+use crate::cluster::Cluster;
 use crate::host::tasks;
 use holon_api::{ApiError, Code};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -6,12 +6,12 @@
 use super::hook::{Hook, HOOK_TIME};
 use super::local::{self, Pair};
 use super::{check_carrier, flags_of, inside, interfaces, ip, parent, INTERFACE};
+use crate::cluster::failover::siting;
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::siting;
 use crate::host::cgroup::Instance;
 use crate::host::tasks;
 use crate::job::init_handle::InitHandle;
-use crate::job::{service, Jobs};
+use crate::job::Jobs;
 use anyhow::{bail, ensure, Result};
 use ipnet::IpNet;
 use nix::net::if_::InterfaceFlags;
@@ -113,7 +113,7 @@ impl Stay {
         let (why, flap) = (format!("{error:#}"), jobs.node.time(FLAP_TIME));
         let outage = self.outage.get_or_insert_with(|| Outage::new(Instant::now(), flap));
         if outage.ends_run(Instant::now(), || has_other_place(jobs, record)) {
-            service::fail(jobs, record, format!("its link failed: {why}"));
+            jobs.supervisor().on_failure(record, format!("its link failed: {why}"));
         } else if outage.is_lasting {
             report(jobs, record, Some(why));
         }

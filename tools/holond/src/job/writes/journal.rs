@@ -1,7 +1,7 @@
 //! Keeps the history of one job in a file, to which each change appends a line of JSON.
 
 use super::history::{History, Line};
-use crate::cluster::store;
+use crate::cluster::table::store;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};

@@ -7,7 +7,7 @@ use super::Purpose;
 use crate::host::{cgroup, sys};
 use crate::init::carried::is_reserved;
 use crate::init::portable::below;
-use crate::job::fd_store;
+use crate::job::stdio::fd_store;
 use nix::time::{clock_gettime, ClockId};
 use std::collections::{BTreeMap, HashMap};
 use std::fs;

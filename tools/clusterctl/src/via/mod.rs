@@ -1,8 +1,0 @@
-//! `--via`: runs commands against a cluster of which this machine is not a node.
-
-mod commands;
-mod receive;
-mod transfer;
-
-pub(crate) use commands::{fetch, intercept};
-pub(crate) use receive::receive;

@@ -1,0 +1,314 @@
+//! Makes a checkpoint the job's last one, and keeps two copies of it.
+//!
+//! A record names a checkpoint only when its copies are durable. Earlier files become garbage only
+//! when a majority has that record. Whichever record a takeover finds, its checkpoint exists.
+
+use super::copies;
+use super::disk::{self, Output};
+use super::share::Bounded;
+use super::state::{Chain, Work};
+use crate::checkpoint::save::Saved;
+use crate::checkpoint_file::{Commit, Format, Writer};
+use crate::cluster::failover::takeover;
+use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
+use crate::cluster::record::JobRecord;
+use crate::cluster::requests::UpdateJobs;
+use crate::cluster::table::store;
+use crate::cluster::Cluster;
+use crate::host::time::{age, now_rfc3339};
+use crate::job::logs::held;
+use crate::job_files::blocked::{Blocked, Cause};
+use crate::job_files::Progress;
+use anyhow::{ensure, Context, Result};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A file is replaced when it exceeds twice the size of its last checkpoint by this much.
+const SLACK_LEN: u64 = 8 << 20;
+/// The same for a tandem job, whose replies wait while the new file is filled.
+const TANDEM_SLACK_LEN: u64 = 64 << 20;
+/// How long a restored tandem job has to run before its checkpoints count as progress. It takes one
+/// at once, and would otherwise escape the limit on restores.
+const PROBATION_TIME: Duration = Duration::from_secs(60);
+
+fn failed(error: anyhow::Error) -> Blocked {
+    Blocked::new(Cause::Job, error)
+}
+
+/// Stores the checkpoint that `save` appends to a file. `job` is the present record.
+pub(crate) fn store(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    work: &mut Work,
+    progress: Progress<'_>,
+    save: impl FnOnce(&mut Chain) -> Result<Saved, Blocked>,
+) -> Result<Stored, Blocked> {
+    if !cluster.has_quorum() {
+        return Err(Blocked::new(Cause::Job, "there is no quorum").fix("see `clusterctl status`"));
+    }
+    // Otherwise files would accumulate while the majority refuses.
+    if let Some(last) = job.checkpoints.last.as_ref().filter(|last| !last.is_committed) {
+        publish(cluster, job, last.clone()).map_err(failed)?;
+    }
+    let usable = work.chain.take().filter(|chain| can_extend(cluster, job, chain));
+    let mut chain = usable.map_or_else(|| begin(cluster, job), Ok).map_err(failed)?;
+    let seed = chain.seed.take();
+    let previous = seed.as_ref().or(job.checkpoints.last.as_ref());
+    let previous = previous.filter(|it| it.file == chain.file);
+    let (taken, began) = (now_rfc3339(), Instant::now());
+    let result = save(&mut chain).and_then(|saved| {
+        let mut stored = Stored {
+            number: job.checkpoints.number() + 1,
+            file: chain.file,
+            len: saved.commit.len,
+            digest: saved.commit.digest,
+            taken,
+            pause_us: saved.pause_us,
+            total_us: u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX),
+            new_bytes: saved.commit.len - previous.map_or(0, |it| it.len),
+            total_bytes: saved.total_bytes,
+            log_len: saved.log_len,
+            log: saved.log,
+            restores: inherited_restores(job),
+            ..Stored::default()
+        };
+        stored.holders = replicate(cluster, job, &stored, previous, progress).map_err(failed)?;
+        progress("recording the checkpoint".into());
+        let release = || held::release_packets(&cluster.node, job, saved.packets);
+        publish_then(cluster, job, stored, release).map_err(failed)
+    });
+    // Even after an error, the record may name the new checkpoint.
+    let last = cluster.job(job.job).and_then(|now| now.checkpoints.last);
+    match last.filter(|last| last.file >= chain.file) {
+        None if seed.is_some() && !chain.writer.is_broken() => {
+            work.chain = Some(Chain { seed, ..chain });
+        }
+        None => disk::cut(&cluster.node, job.job, chain.file, 0),
+        Some(last) if last.file == chain.file && chain.writer.is_broken() => {
+            disk::cut(&cluster.node, job.job, chain.file, last.len);
+        }
+        Some(_) => work.chain = Some(chain),
+    }
+    result
+}
+
+/// Stores a checkpoint whose file is already complete and durable on this node.
+pub(crate) fn adopt(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    mut stored: Stored,
+    progress: Progress<'_>,
+) -> Result<Stored> {
+    let previous = job.checkpoints.last.as_ref().filter(|last| last.file == stored.file);
+    stored.holders = replicate(cluster, job, &stored, previous, progress)?;
+    publish(cluster, job, stored)
+}
+
+/// Begins a file for the run `job`, and replicates the blocks that `fill` puts into it.
+pub(super) fn prepare(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    fill: impl FnOnce(&mut Writer) -> Result<()>,
+) -> Result<Chain> {
+    let mut chain = begin(cluster, job)?;
+    let file = chain.file;
+    let seed = fill(&mut chain.writer).and_then(|()| {
+        let Commit { len, digest } = chain.writer.commit()?;
+        let seed = Stored { file, len, digest, total_bytes: len, ..Stored::default() };
+        let holders = replicate(cluster, job, &seed, None, &drop)?;
+        Ok(Stored { holders, ..seed })
+    });
+    chain.seed = Some(seed.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?);
+    Ok(chain)
+}
+
+fn inherited_restores(job: &JobRecord) -> u32 {
+    let is_on_probation = job.checkpoints.tandem && age(job.at_home_since()) < PROBATION_TIME;
+    job.checkpoints.last.as_ref().filter(|_| is_on_probation).map_or(0, |last| last.restores)
+}
+
+fn can_extend(cluster: &Cluster, job: &JobRecord, chain: &Chain) -> bool {
+    let slack = if job.checkpoints.tandem { TANDEM_SLACK_LEN } else { SLACK_LEN };
+    chain.seed.as_ref().or(job.checkpoints.last.as_ref()).is_some_and(|last| {
+        last.file == chain.file
+            && (chain.writer.format() == Format::Whole || reads_pieces(cluster) != Some(false))
+            && chain.writer.len() <= last.total_bytes.saturating_mul(2).saturating_add(slack)
+            && disk::has(&cluster.node, job.job, last)
+    })
+}
+
+/// Whether all other nodes can restore [`Format::Pieces`], if that is known. One that is down
+/// counts with the release that this daemon has last seen there.
+fn reads_pieces(cluster: &Cluster) -> Option<bool> {
+    let (mut others, own) = (cluster.all_up(), cluster.node.own());
+    others.retain(|slot| *slot != own);
+    let state = cluster.state();
+    let version = |slot: &u32| state.versions.get(slot)?.parse::<u32>().ok();
+    let members = state.versions.keys().filter(|it| cluster.node.config.node(**it).is_some());
+    match members.filter_map(version).any(|it| it < Format::PIECES_VERSION) {
+        true => Some(false),
+        false => others.iter().all(|slot| version(slot).is_some()).then_some(true),
+    }
+}
+
+fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Chain> {
+    let nonce = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
+    let file = FileId { run: job.restarts, first: job.checkpoints.number() + 1, nonce };
+    let output = Output::open(&cluster.node, job.job, file, 0)?;
+    let format = if reads_pieces(cluster) == Some(true) { Format::Pieces } else { Format::Whole };
+    let sink = Bounded { cluster: cluster.clone(), job: job.job, output };
+    let writer = Writer::with_format(Box::new(sink), format);
+    let writer = writer.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?;
+    Ok(Chain { file, writer, memo: Default::default(), seed: None })
+}
+
+/// Copies a new checkpoint to another node, and returns its holders. `previous` is the part of its
+/// file that has been copied before.
+fn replicate(
+    cluster: &Cluster,
+    job: &JobRecord,
+    new: &Stored,
+    previous: Option<&Stored>,
+    progress: Progress<'_>,
+) -> Result<Vec<u32>> {
+    let (own, present) = (cluster.node.own(), job.checkpoints.holders());
+    let preferred = previous.map_or(present, |it| it.holders.as_slice());
+    let (holders, errors) = copies::place(cluster, preferred, |slot| {
+        let send = |start| copies::send(cluster, job.job, new, (slot, start), progress);
+        let has = |last: &Stored| copies::has(cluster, slot, job.job, last, false);
+        match previous.filter(|it| it.holders.contains(&slot)) {
+            _ if slot == own => Ok(()),
+            // This saves a round trip, because a holder refuses bytes that would leave a gap.
+            Some(last) if job.checkpoints.tandem => match send(last.len) {
+                Err(_) if !has(last)? => send(0),
+                sent => sent,
+            },
+            Some(last) if has(last)? => send(last.len),
+            _ => send(0),
+        }
+    });
+    // An older checkpoint that survives this node is worth more than a newer one that does not.
+    let has_replica = present.iter().any(|slot| *slot != own && cluster.is_up(*slot));
+    // A tandem job does without one only if there is no node to ask.
+    let needs_replica = has_replica || job.checkpoints.tandem && !errors.is_empty();
+    ensure!(
+        holders.len() >= COPIES || !needs_replica,
+        "no node takes a replica: {}",
+        errors.join("; ")
+    );
+    errors.iter().for_each(|it| log::info!("job {}: cannot store a replica: {it}", job.job));
+    Ok(holders)
+}
+
+/// Puts a checkpoint into the record of the run `job`, and has a majority store that.
+fn publish(cluster: &Arc<Cluster>, job: &JobRecord, stored: Stored) -> Result<Stored> {
+    publish_then(cluster, job, stored, || ())
+}
+
+/// Like [`publish`], but calls `on_commit` as soon as no takeover can use an earlier checkpoint.
+fn publish_then(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    mut stored: Stored,
+    on_commit: impl FnOnce(),
+) -> Result<Stored> {
+    let change = |stored: &Stored| {
+        let mut state = cluster.state();
+        // A move sends a copy of the record to the new home, which would miss this change.
+        let is_same = |now: &JobRecord| {
+            (&now.started, now.restarts, now.moving_to) == (&job.started, job.restarts, None)
+                && now.can_be_saved()
+        };
+        state.jobs.get(job.job).filter(|now| is_same(now))?;
+        let set = |now: &mut JobRecord| {
+            now.checkpoints.last = Some(stored.clone());
+            if stored.is_committed {
+                now.checkpoints.released = stored.log;
+            }
+        };
+        state.jobs.change_own(cluster.node.own(), job.job, set)
+    };
+    stored.is_committed = false;
+    let record = change(&stored).context("it has ended or moved in the meantime")?;
+    ensure!(
+        takeover::is_accepted(cluster, &record),
+        "no majority of the nodes has recorded the checkpoint"
+    );
+    on_commit();
+    stored.is_committed = true;
+    let record = change(&stored);
+    // The next commit of a tandem job usually follows at once, and implies this one.
+    if !job.checkpoints.tandem
+        || [stored.file.first, job.checkpoints.number()].contains(&stored.number)
+    {
+        announce(cluster, record);
+    }
+    Ok(stored)
+}
+
+/// Tells the other nodes that the checkpoint in this home's `record` is committed.
+pub(super) fn announce(cluster: &Arc<Cluster>, record: Option<JobRecord>) {
+    // After a reboot, this node must not report the loss of the job with a revision already in use.
+    store::write(cluster);
+    cluster.broadcast(UpdateJobs { records: Vec::from_iter(record) });
+}
+
+/// Replaces the copies of a job's last checkpoint that are missing, on a node that is down or
+/// cordoned, or, with `verify`, damaged.
+pub(super) fn repair(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    work: &mut Work,
+    verify: bool,
+) -> Result<()> {
+    let Some(last) = &job.checkpoints.last else { return Ok(()) };
+    let (mut sound, mut silent) = (Vec::new(), Vec::new());
+    for &slot in &last.holders {
+        match copies::has(cluster, slot, job.job, last, verify) {
+            Ok(true) => sound.push(slot),
+            Ok(false) => {
+                let name = cluster.node.config.name(slot);
+                log::warn!("the checkpoint of job {} is missing or damaged on {name}", job.job);
+            }
+            Err(_) => silent.push(slot),
+        }
+    }
+    if !sound.contains(&cluster.node.own()) {
+        work.chain = None;
+    }
+    let (mut holders, errors) = copies::place(cluster, &sound, |slot| {
+        ensure!(!silent.contains(&slot), "{} does not respond", cluster.node.config.name(slot));
+        let mut has_copy = sound.contains(&slot);
+        for from in &sound {
+            has_copy = has_copy || copies::relay(cluster, job.job, last, *from, slot)?;
+        }
+        ensure!(has_copy, "no intact copy is left");
+        Ok(())
+    });
+    let is_complete = holders.len() >= COPIES;
+    if !is_complete {
+        // They may come back with their copies.
+        holders.extend(silent);
+    }
+    if holders != last.holders || !last.is_committed {
+        publish(cluster, job, Stored { holders, ..last.clone() })?;
+    }
+    ensure!(is_complete || errors.is_empty(), "{}", errors.join("; "));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::reads_pieces;
+
+    #[test]
+    fn an_older_node_counts_while_it_is_down() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        cluster.state().peer_up(1);
+        assert_eq!(reads_pieces(&cluster), None);
+        cluster.state().versions.insert(1, "10".into());
+        assert_eq!(reads_pieces(&cluster), Some(true));
+        cluster.state().versions.insert(2, "9".into());
+        assert_eq!(reads_pieces(&cluster), Some(false));
+    }
+}

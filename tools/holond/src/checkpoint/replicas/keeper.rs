@@ -1,0 +1,262 @@
+//! Decides when a job's home takes a checkpoint or checks the copies, and removes garbage.
+
+use super::state::{Timer, Work, SCRUB_TIME};
+use super::{commit, disk};
+use crate::checkpoint::save;
+use crate::checkpoint::Checkpoints;
+use crate::cluster::failover::takeover;
+use crate::cluster::record::checkpoints::{Stored, NODES_MIN};
+use crate::cluster::record::{JobRecord, JobState};
+use crate::host::tasks;
+use crate::job::logs::held;
+use crate::job_files::blocked::{Blocked, Cause};
+use crate::job_files::{Audience, Progress};
+use holon_api::rows::EventRow;
+use holon_api::EventKind;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The most jobs that are attended to at a time.
+const BUSY_MAX: usize = 4;
+/// How often the holders are asked whether they still have their files.
+const CHECK_TIME: Duration = Duration::from_secs(15);
+/// The pause between two verifications of all blocks, as a multiple of the time that one takes.
+const SCRUB_FACTOR: u32 = 200;
+/// The pause after a failed checkpoint. It doubles with each failure, up to the job's interval.
+const RETRY_TIME: Duration = Duration::from_secs(1);
+/// The least pause after a checkpoint of a tandem job that has no output, as a multiple of the time
+/// that it took.
+const REST_FACTOR: u32 = 3;
+/// How often such a job is checked for output.
+const POLL_TIME: Duration = Duration::from_millis(4);
+/// The same if it has no address, so that no reply can be waiting. Each check preempts the job.
+const LOG_POLL_TIME: Duration = Duration::from_millis(50);
+/// After how much of such a pause the other nodes are told of the commit.
+const ANNOUNCE_TIME: Duration = Duration::from_millis(100);
+
+fn runs_here(it: &Checkpoints, record: &JobRecord) -> bool {
+    record.home == it.node.own() && record.can_be_saved() && record.moving_to.is_none()
+}
+
+/// The record of a job that runs at this home, even if its command has exited.
+pub(crate) fn running(it: &Checkpoints, job: u32) -> Result<JobRecord, Blocked> {
+    let has_processes = |record: &JobRecord| {
+        record.state == JobState::Running
+            || it.jobs.inits.get(job).is_some_and(|init| !init.is_empty())
+    };
+    let why = match it.cluster.job(job) {
+        Some(record) if runs_here(it, &record) && has_processes(&record) => return Ok(record),
+        Some(record) if record.moving_to.is_some() => "its home is moving".into(),
+        Some(record) if record.state == JobState::Finishing => "it is ending".into(),
+        _ => format!("it is not running on {}", it.node.name()),
+    };
+    Err(Blocked::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")))
+}
+
+fn open_nodes(it: &Checkpoints) -> Vec<u32> {
+    let state = it.cluster.state();
+    state.up.iter().copied().filter(|slot| !state.cordons.has(*slot)).collect()
+}
+
+/// Starts the work that is due, beginning with what has waited longest. It does not block.
+pub(crate) fn tick(it: &Arc<Checkpoints>) {
+    let is_kept = |job: &&JobRecord| runs_here(it, job) && !job.checkpoints.is_unused();
+    let jobs: Vec<_> = it.cluster.state().jobs.all().filter(is_kept).cloned().collect();
+    // A daemon that has just started would take its peers for lost.
+    if jobs.is_empty() || !it.cluster.is_synced() {
+        return;
+    }
+    let (tandem, jobs): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|it| it.checkpoints.tandem);
+    let mut busy = it.replicas.busy();
+    for record in tandem {
+        busy.retain(|job| *job != record.job);
+        start_tandem(it, record.job);
+    }
+    let open = open_nodes(it);
+    let overdue = |job: &JobRecord, work: &mut Work| {
+        work.follow(job);
+        work.follow_nodes(&open);
+        if work.failures == 0 && held::is_backlogged(job) {
+            work.next_checkpoint = Timer::default();
+        }
+        own_interval(job).and(work.next_checkpoint.overdue()).max(work.next_check.overdue())
+    };
+    let mut due: Vec<_> = jobs
+        .iter()
+        .filter_map(|job| {
+            Some((it.replicas.if_idle(job.job, |work| overdue(job, work))??, job.job))
+        })
+        .collect();
+    due.sort_unstable();
+    for (_, job) in due.into_iter().rev().take(BUSY_MAX.saturating_sub(busy.len())) {
+        let (it, entry) = (it.clone(), it.replicas.entry(job));
+        tasks::spawn(move || {
+            entry.work(|work, progress| {
+                check_if_due(&it, job, work);
+                store_if_due(&it, job, work, progress);
+            });
+        });
+    }
+}
+
+/// The interval of the checkpoints that the home takes. Those of a lent job come from its lender.
+fn own_interval(record: &JobRecord) -> Option<Duration> {
+    record.checkpoints.interval().filter(|_| record.lender().is_none())
+}
+
+/// Gives a tandem job a thread of its own for as long as it runs here.
+pub(super) fn start_tandem(it: &Arc<Checkpoints>, job: u32) {
+    let handle = it.clone();
+    let run = move || {
+        while let Ok(record) = running(&handle, job) {
+            epoch(&handle, &record);
+        }
+        // This frees the snapshot.
+        handle.replicas.entry(job).work(|work, _| work.chain = None);
+        handle.replicas.in_tandem.lock().remove(&job);
+    };
+    let is_new = it.replicas.in_tandem.lock().insert(job);
+    if is_new && !tasks::spawn(run) {
+        it.replicas.in_tandem.lock().remove(&job);
+    }
+}
+
+/// Stores a checkpoint of a tandem job, and returns when the next one is needed.
+fn epoch(it: &Checkpoints, record: &JobRecord) {
+    let job = record.job;
+    let (next, failures) = it.replicas.entry(job).work(|work, progress| {
+        work.follow(record);
+        work.follow_nodes(&open_nodes(it));
+        work.next_checkpoint = Timer::default();
+        store_if_due(it, job, work, progress);
+        check_if_due(it, job, work);
+        (work.next_checkpoint, work.failures)
+    });
+    // Without output, nobody can observe how much a takeover would repeat.
+    let may_rest = |now: JobRecord| failures > 1 || !held::is_waiting(&it.node, &now);
+    let poll = if record.addresses.is_empty() { LOG_POLL_TIME } else { POLL_TIME };
+    let mut announcement = Some(Timer::after(it.node.time(ANNOUNCE_TIME)));
+    while !next.is_due() && running(it, job).is_ok_and(may_rest) {
+        if announcement.take_if(|timer| timer.is_due()).is_some() {
+            commit::announce(&it.cluster, running(it, job).ok());
+        }
+        std::thread::sleep(it.node.time(poll));
+    }
+}
+
+fn check_if_due(it: &Checkpoints, job: u32, work: &mut Work) {
+    let Some(record) = running(it, job).ok().filter(|_| work.next_check.is_due()) else { return };
+    // Replies must not wait for the verification. A job that stays busy soon begins a new file.
+    let is_urgent = record.checkpoints.tandem && held::is_waiting(&it.node, &record);
+    let (verify, began) = (work.next_scrub.is_due() && !is_urgent, Instant::now());
+    if let Err(error) = commit::repair(&it.cluster, &record, work, verify) {
+        log::info!("cannot replace a copy of the checkpoint of job {job}: {error:#}");
+    }
+    work.next_check = Timer::after(CHECK_TIME);
+    if verify {
+        work.next_scrub = Timer::after(SCRUB_TIME.max(began.elapsed() * SCRUB_FACTOR));
+    }
+    let has_copy =
+        |now: JobRecord| now.checkpoints.holders().iter().any(|slot| it.cluster.is_up(*slot));
+    if work.failures == 0 && !it.cluster.job(job).is_some_and(has_copy) {
+        work.next_checkpoint = Timer::default();
+    }
+}
+
+fn store_if_due(it: &Checkpoints, job: u32, work: &mut Work, progress: Progress<'_>) {
+    let Ok(record) = running(it, job) else { return };
+    work.follow(&record);
+    let interval = own_interval(&record).filter(|_| work.next_checkpoint.is_due());
+    let Some(interval) = interval else { return };
+    let Err(Blocked { error, .. }) = store_now(it, job, 0, false, work, progress) else { return };
+    record_failure(it, job, &error.why);
+    let pause = RETRY_TIME.saturating_mul(2u32.saturating_pow(work.failures));
+    work.next_checkpoint = Timer::after(pause.min(interval));
+    work.failures = work.failures.saturating_add(1);
+    // A job that can never be saved must not fill the event log.
+    if work.failures.is_power_of_two() && running(it, job).is_ok() {
+        it.node.note(EventRow {
+            kind: EventKind::CheckpointFailed.into(),
+            job: Some(job),
+            age_ms: record.checkpoints.last.map(|last| last.row(&it.node.config).age_ms),
+            reason: Some(format!("attempt {}", work.failures)),
+            object: Some(error.why),
+            ..EventRow::default()
+        });
+    }
+}
+
+/// Lets all nodes report why a job with periodic checkpoints has got none.
+fn record_failure(it: &Checkpoints, job: u32, why: &str) {
+    // A home that is cut off must not outdate the record in which a majority gives the job up.
+    if !it.cluster.has_quorum() && it.node.config.nodes.len() >= NODES_MIN {
+        return;
+    }
+    if let Some(failing) = running(it, job).ok().and_then(|record| record.with_failure(why)) {
+        it.cluster.change_job(job, |record| record.failing = Some(failing));
+    }
+}
+
+/// Stores a checkpoint of a job of this home on behalf of the UID `requester`.
+pub(super) fn store_now(
+    it: &Checkpoints,
+    job: u32,
+    requester: u32,
+    reset_connections: bool,
+    work: &mut Work,
+    progress: Progress<'_>,
+) -> Result<Stored, Blocked> {
+    let (record, began) = (running(it, job)?, Instant::now());
+    work.follow(&record);
+    let stored = commit::store(&it.cluster, &record, work, progress, |chain| {
+        let options = save::Options {
+            audience: Audience::Cluster,
+            requester,
+            stop: false,
+            reset_connections,
+        };
+        save::take(it, job, &mut chain.writer, &mut chain.memo, options, progress)
+    })?;
+    // The job gets time to run even if a checkpoint takes longer than the interval.
+    let interval = record.checkpoints.interval().unwrap_or_default();
+    let least =
+        if record.checkpoints.tandem { began.elapsed() * REST_FACTOR } else { interval / 2 };
+    work.next_checkpoint = Timer::after(interval.saturating_sub(began.elapsed()).max(least));
+    let has_recovered = std::mem::take(&mut work.failures) != 0;
+    if record.failing.is_some() {
+        it.cluster.change_job(job, |record| record.failing = None);
+    }
+    // A tandem job must not fill the event log.
+    if record.checkpoints.tandem && !has_recovered && stored.holders == record.checkpoints.holders()
+    {
+        return Ok(stored);
+    }
+    let replica = stored.holders.iter().find(|slot| **slot != it.node.own());
+    it.node.note(EventRow {
+        kind: EventKind::CheckpointStored.into(),
+        job: Some(job),
+        from: Some(it.node.name().into()),
+        to: replica.map(|slot| it.node.config.name(*slot)),
+        reason: Some(format!("checkpoint {}", stored.number)),
+        freeze_us: Some(stored.pause_us),
+        total_us: Some(stored.total_us),
+        new_bytes: Some(stored.new_bytes),
+        ..EventRow::default()
+    });
+    Ok(stored)
+}
+
+/// Removes the files that no job needs, and forgets the jobs that have left.
+pub(crate) fn sweep(it: &Arc<Checkpoints>) {
+    let mut jobs = takeover::due(&it.cluster);
+    jobs.extend(it.cluster.state().jobs.alive_at(it.node.own()));
+    it.replicas.retain(&jobs.iter().map(|record| record.job).collect::<Vec<_>>());
+    // A node that has just started, or is cut off, may have missed that it holds a copy.
+    let (is_informed, busy) = (it.cluster.is_synced(), it.replicas.busy());
+    for (job, file, idle) in disk::list(&it.node) {
+        let idle = if is_informed && !busy.contains(&job) { idle } else { Duration::ZERO };
+        if disk::is_garbage(it.cluster.job(job).as_ref(), it.node.own(), file, idle) {
+            disk::cut(&it.node, job, file, 0);
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Starts a new run of a job from its last checkpoint, after a failure or at its user's request.
+
+use super::state::{Timer, Work};
+use super::{copies, disk, keeper, seed};
+use crate::checkpoint::restore;
+use crate::checkpoint::Checkpoints;
+use crate::checkpoint_file::Reader;
+use crate::cluster::failover::{evidence, takeover};
+use crate::cluster::record::checkpoints::{Restored, Stored};
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::{ForgetJob, Resumption};
+use crate::cluster::Cluster;
+use crate::host::time::now_rfc3339;
+use crate::job::lifecycle::{end, failure, periodic};
+use crate::job::stdio::session::SessionOutput;
+use crate::job_files::Progress;
+use crate::rpc::{CallError, ACTION_TIME};
+use crate::transfer::ports;
+use holon_api::rows::EventRow;
+use holon_api::{ApiError, Code, EventKind, EXIT_NODE_LOST};
+use std::time::Duration;
+
+/// How often a job is restored from one checkpoint. It may itself be what makes its homes fail.
+pub(super) const RESTORES_MAX: u32 = 3;
+/// For how long a node that could not take a job over does not read its checkpoint again.
+const REFUSAL_TIME: Duration = Duration::from_secs(20);
+
+fn refuse(why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(Code::Refused, "", why)
+}
+
+/// Why this node cannot get a checkpoint.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Missing {
+    #[error("all copies of its last checkpoint are damaged or gone")]
+    ForGood,
+    #[error("cannot fetch its last checkpoint: {0:#}")]
+    ForNow(anyhow::Error),
+}
+
+/// Opens a verified copy of a checkpoint, which it fetches if this node has none.
+pub(crate) fn obtain(
+    cluster: &Cluster,
+    job: u32,
+    stored: &Stored,
+    progress: Progress<'_>,
+) -> Result<Reader, Missing> {
+    let (node, mut missing) = (&cluster.node, Missing::ForGood);
+    let open = || disk::verify(node, job, stored, progress).map_err(Missing::ForNow);
+    if let Some(reader) = open()? {
+        return Ok(reader);
+    }
+    // Other nodes may have a copy too, from a repair that this record has missed.
+    let others = cluster.all_up().into_iter().filter(|slot| !stored.holders.contains(slot));
+    let sources = stored.holders.iter().copied().chain(others);
+    for from in sources.filter(|slot| *slot != node.own() && node.config.node(*slot).is_some()) {
+        let (name, size) = (node.config.name(from), stored.len >> 20);
+        progress(format!("fetching checkpoint {} from {name}: {size} MiB", stored.number));
+        match copies::relay(cluster, job, stored, from, node.own()) {
+            Ok(true) => {
+                let damaged = || Missing::ForNow(anyhow::anyhow!("it has arrived damaged"));
+                return open()?.ok_or_else(damaged);
+            }
+            Ok(false) => {}
+            Err(error) => missing = Missing::ForNow(error),
+        }
+    }
+    Err(missing)
+}
+
+/// The record of the run that continues a job on the node `own`, which has a copy of `last`.
+pub(super) fn next_run(before: &JobRecord, mut last: Stored, own: u32) -> JobRecord {
+    // The target of an interrupted move may have used the next number.
+    let run = before.restarts + 1 + u32::from(before.moving_to.is_some());
+    let mut record = JobRecord {
+        home: own,
+        restarts: run,
+        revision: before.revision + 1,
+        state: JobState::Starting,
+        main_pid: 0,
+        status: None,
+        ended: None,
+        moving_to: None,
+        takes_files: false,
+        both_fence: false,
+        taken_over: Some(now_rfc3339()),
+        oom_kills: Vec::new(),
+        ..before.clone()
+    };
+    if !last.holders.contains(&own) {
+        last.holders.push(own);
+    }
+    record.checkpoints.restored =
+        Some(Restored { run, number: last.number, log_len: last.log_len });
+    record.checkpoints.last = Some(last);
+    record.checkpoints.final_log = None;
+    record
+}
+
+/// Continues a job here, if a majority confirms that its run number `lost` is dead.
+pub(super) fn take_over(
+    it: &Checkpoints,
+    (job, lost): (u32, u32),
+    work: &mut Work,
+    progress: Progress<'_>,
+) -> Result<Resumption, ApiError> {
+    let confirm = || {
+        let before = failure::confirm_loss(&it.jobs, job, lost + 1)?;
+        before.runs_again().then_some(before).ok_or_else(|| refuse("its command has exited"))
+    };
+    let before = confirm()?;
+    let give_up = |why: &str| {
+        let mut record = before.clone();
+        record.checkpoints.fenced_run = Some(lost);
+        takeover::give_up(&it.cluster, record, why);
+        Ok(Resumption::Settled)
+    };
+    let Some(mut last) = before.checkpoints.last.clone() else {
+        return give_up("it was interrupted before its first checkpoint");
+    };
+    if last.restores >= RESTORES_MAX {
+        return give_up(&format!("{RESTORES_MAX} restores have not led to a new checkpoint"));
+    }
+    work.follow(&before);
+    if work.refusal.as_ref().is_some_and(|(until, _)| !until.is_due()) {
+        return Ok(Resumption::Unable);
+    }
+    let reader = match obtain(&it.cluster, job, &last, progress) {
+        Ok(reader) => reader,
+        Err(why @ Missing::ForGood) => return give_up(&why.to_string()),
+        Err(why) => return Ok(decline(it, job, work, why.to_string())),
+    };
+    if let Err(error) = restore::check_run(it, &reader, &before) {
+        return Ok(decline(it, job, work, error.why));
+    }
+    // That may have taken long enough for the job to be killed, or to be taken over elsewhere.
+    let before = confirm()?;
+    if before.checkpoints.number() > last.number {
+        return Err(refuse("a later checkpoint has become known"));
+    }
+    last.restores += 1;
+    let record = next_run(&before, last, it.node.own());
+    failure::claim(&it.jobs, &record)?;
+    let (started, chain) =
+        seed::during(&it.cluster, &record, &reader, || start(it, &reader, &record, progress));
+    match chain {
+        Some(chain) if started.is_ok() => {
+            work.follow(&record);
+            work.chain = Some(chain);
+        }
+        Some(chain) => disk::cut(&it.node, job, chain.file, 0),
+        None => {}
+    }
+    started.map(|()| Resumption::Settled)
+}
+
+fn decline(it: &Checkpoints, job: u32, work: &mut Work, why: String) -> Resumption {
+    let earlier = work.refusal.replace((Timer::after(REFUSAL_TIME), why.clone()));
+    if earlier.is_none_or(|(_, earlier)| earlier != why) {
+        note_refusal(it, job, why);
+    }
+    Resumption::Unable
+}
+
+fn note_refusal(it: &Checkpoints, job: u32, why: String) {
+    let kind = EventKind::RestoreRefused.into();
+    it.node.note(EventRow { kind, job: Some(job), object: Some(why), ..EventRow::default() });
+}
+
+/// Whether a job has ended, but the only copy of some of its results is on a node that is down.
+fn has_lost_results(cluster: &Cluster, record: &JobRecord) -> bool {
+    let is_gone = |slot| !cluster.all_up().contains(&slot);
+    record.state == JobState::Ended
+        && record.carried.iter().any(|it| it.copy_on.is_some_and(is_gone))
+}
+
+/// Replaces a run of this home, or a lost one of any home, with one from the last checkpoint.
+pub(super) fn roll_back(
+    it: &Checkpoints,
+    job: u32,
+    progress: Progress<'_>,
+) -> Result<Stored, ApiError> {
+    let is_over = |record: &JobRecord| {
+        record.state == JobState::Lost || has_lost_results(&it.cluster, record)
+    };
+    let current = || match it.cluster.job(job).filter(is_over) {
+        Some(lost) => Ok(lost),
+        None => keeper::running(it, job).map_err(|blocked| blocked.error),
+    };
+    let before = current()?;
+    let last = before.checkpoints.last.clone().ok_or_else(|| {
+        refuse("the cluster has no checkpoint of it")
+            .fix("`clusterctl checkpoint JOB` and `run --checkpoint-every` store one")
+    })?;
+    if before.state == JobState::Lost {
+        evidence::require_stopped(&it.cluster, &before)?;
+    }
+    let is_lost = before.state.is_over();
+    if is_lost {
+        periodic::admit_again(&it.jobs, &before).map_err(|error| error.with_code(Code::Refused))?;
+    }
+    let reader = obtain(&it.cluster, job, &last, progress).map_err(refuse)?;
+    restore::check_run(it, &reader, &before)?;
+    let turn = it.transfers.outgoing.take_turn(job);
+    let _turn = turn.ok_or_else(|| refuse("it is being moved or saved").fix("try again"))?;
+    if !it.cluster.has_quorum() {
+        return Err(refuse("there is no quorum").fix("see `clusterctl status`"));
+    }
+    let changed = || refuse("it has changed in the meantime").fix("try again");
+    let (own, mut now) = (it.node.own(), current()?);
+    if (now.restarts, now.state) != (before.restarts, before.state) {
+        return Err(changed());
+    }
+    if !is_lost {
+        progress("ending its processes".into());
+        // From here on, the exit of the command does not end the job.
+        now =
+            it.cluster.state().jobs.run_is_replaced(own, job, now.main_pid).ok_or_else(changed)?;
+        ports::reset_when_killed(&it.transfers, job);
+        let note = Some("it was rolled back".into());
+        let farewell = SessionOutput::Exited { status: EXIT_NODE_LOST, note, again: true };
+        it.jobs.sessions.release_terminal(&it.jobs, job, Some(farewell));
+    }
+    let record = next_run(&now, Stored { restores: 0, ..last.clone() }, own);
+    failure::claim(&it.jobs, &record).map_err(|error| abandon(it, &record, error))?;
+    start(it, &reader, &record, progress).map(|()| last)
+}
+
+/// Restores the run that a majority has accepted.
+fn start(
+    it: &Checkpoints,
+    reader: &Reader,
+    record: &JobRecord,
+    progress: Progress<'_>,
+) -> Result<(), ApiError> {
+    let started =
+        end_earlier_runs(it, record).and_then(|()| restore::as_run(it, reader, record, progress));
+    started.map_err(|error| abandon(it, record, error))
+}
+
+/// Ends what is left of the job on the other nodes, whose namespaces cannot serve the new run.
+fn end_earlier_runs(it: &Checkpoints, record: &JobRecord) -> Result<(), ApiError> {
+    let request = ForgetJob { job: record.job, restarts: record.restarts - 1 };
+    for (slot, reply) in it.cluster.call_each(&it.cluster.all_up(), &request, ACTION_TIME) {
+        // A process on a silent node cannot reach the job's files without the old run's init.
+        if let Err(CallError::Refused(error)) = reply {
+            return Err(refuse(format!("{}: {}", it.node.config.name(slot), error.why)));
+        }
+    }
+    it.cluster.state().jobs.forget_exits(record.job);
+    Ok(())
+}
+
+/// Ends a run that could not start. A restartable job is then offered to another node.
+fn abandon(it: &Checkpoints, record: &JobRecord, error: ApiError) -> ApiError {
+    let job = record.job;
+    note_refusal(it, job, error.why.clone());
+    end::over(&it.jobs, job, record.when_lost(), Some("its restore has failed".into()));
+    error.fix(format!("its checkpoint is kept; see `clusterctl job show {job}`"))
+}

@@ -1,0 +1,102 @@
+//! Makes the checks of a restore on a checkpoint that is about to be committed, so that one which
+//! would be refused neither replaces a good one nor ends its job.
+//!
+//! The free memory and disk space, the mounts and the network of the restoring node are not known
+//! yet. A user can correct those, or choose another node.
+
+use super::device;
+use super::processes::{Processes, RESERVE_DIVISOR};
+use super::saved::Saved;
+use crate::checkpoint::sections;
+use crate::checkpoint::Checkpoints;
+use crate::checkpoint_file::Writer;
+use crate::cluster::record::JobRecord;
+use crate::job_files::Audience;
+use anyhow::{ensure, Result};
+
+/// Checks the complete checkpoint that `writer` has of a job of this home.
+pub(crate) fn check(
+    it: &Checkpoints,
+    writer: &Writer,
+    job: &JobRecord,
+    audience: Audience,
+) -> Result<()> {
+    let (draft, account) = (writer.draft()?, job.command_account());
+    let is_trusted = audience == Audience::Cluster;
+    let processes = |saved: &sections::Job| {
+        let command = saved.status.is_none().then_some(saved.main_pid);
+        match is_trusted && job.checkpoints.tandem {
+            true => Processes::with_connections(&draft, saved.number, command),
+            false => Processes::read(&draft, saved),
+        }
+    };
+    let mut saved = Saved::read_with(&it.files.digests, &draft, &account, audience, &processes)?;
+    if !is_trusted {
+        // Its user can get at least the limits with which the job was started.
+        saved.confine(&account, &job.limits)?;
+    }
+    saved.processes.check(device(it)?, &draft, &account)?;
+    // The job of a tenant is restored in another cluster.
+    if account.is_tenant {
+        return Ok(());
+    }
+    let own = nix::sys::sysinfo::sysinfo()?.ram_total();
+    let largest = it.cluster.state().loads.values().map(|node| node.mem_total).fold(own, u64::max);
+    // The job that a file becomes does not inherit the limit.
+    let limit = job.resources.memory_bytes.filter(|_| is_trusted);
+    check_size(saved.processes.memory_bytes(), limit, largest)
+}
+
+/// Checks the processes of a handover to a node of cluster version 9, which examines their sockets
+/// and registers only after they have been killed here.
+pub(crate) fn check_for_older_node(
+    it: &Checkpoints,
+    writer: &Writer,
+    job: &JobRecord,
+) -> Result<()> {
+    let draft = writer.draft()?;
+    let processes = Processes::with_connections(&draft, job.job, Some(job.main_pid))?;
+    ensure!(
+        !processes
+            .images
+            .frozen
+            .iter()
+            .flat_map(|it| &it.threads.0)
+            .any(|it| it.xstate.has_tiles()),
+        "a thread has AMX tiles loaded, which the target's older release cannot restore"
+    );
+    processes.check(device(it)?, &draft, &job.account)
+}
+
+/// A running job can be larger than any restore of it, because it swaps, or because its processes
+/// share the pages that they have inherited.
+fn check_size(needed: u64, limit: Option<u64>, largest_node: u64) -> Result<()> {
+    let spare = largest_node - largest_node / RESERVE_DIVISOR;
+    let (room, what) = match limit.filter(|limit| *limit < spare) {
+        Some(limit) => (limit, "the job may use only"),
+        None => (spare, "no node can spare more than"),
+    };
+    ensure!(
+        needed <= room,
+        "its processes would need {} MiB of memory, with their own copies of the pages that they \
+         have inherited or swapped out, and {what} {} MiB",
+        needed.div_ceil(1 << 20),
+        room >> 20
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_size;
+
+    #[test]
+    fn a_job_must_fit_its_limit_and_the_largest_node() {
+        let problem = |mib: u64, limit: Option<u64>| {
+            check_size(mib << 20, limit.map(|it| it << 20), 1 << 30).err().map(|it| it.to_string())
+        };
+        assert_eq!((problem(992, None), problem(64, Some(64))), (None, None));
+        assert!(problem(65, Some(64)).is_some_and(|it| it.ends_with("may use only 64 MiB")));
+        assert!(problem(993, Some(4096)).is_some_and(|it| it.ends_with("more than 992 MiB")));
+    }
+}

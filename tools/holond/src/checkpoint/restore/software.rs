@@ -1,0 +1,142 @@
+//! The programs and libraries of a checkpoint. The job gets the saved version of each one that
+//! differs on this node, as in a move of its home.
+
+use crate::checkpoint::sections::{SystemFile, SYSTEM_FILES};
+use crate::checkpoint_file::{Content, Reader};
+use crate::host::rights::as_user;
+use crate::host::users::Account;
+use crate::init::portable::below;
+use crate::init::sandbox;
+use crate::job_files::digest::{path_of, Cache};
+use crate::job_files::displace::placeholders::check_space;
+use crate::job_files::Audience;
+use anyhow::{ensure, Context, Result};
+use ckpt::limits::{PAGE_LEN, PATH_LEN_MAX};
+use ckpt::object::fs::{copy_path, Inode, COPIES_DIR};
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{fchown, FileExt, MetadataExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+const FILES_MAX: usize = 16_384;
+/// Bounds the directories that root creates for one copy.
+const DEPTH_MAX: usize = 32;
+
+/// A saved file that this node lacks.
+struct Missing {
+    /// Relative to [`COPIES_DIR`].
+    path: PathBuf,
+    mode: u32,
+    content: Content,
+}
+
+/// The validated section [`SYSTEM_FILES`].
+pub(super) struct Software {
+    missing: Vec<Missing>,
+    /// Root must not own what a user has supplied.
+    owner: (u32, u32),
+}
+
+impl Software {
+    pub(super) fn read(
+        reader: &Reader,
+        digests: &Cache,
+        account: &Account,
+        audience: Audience,
+    ) -> Result<Self> {
+        let mut all: Vec<SystemFile> = reader.unchecked_section(SYSTEM_FILES)?.unwrap_or_default();
+        ensure!(all.len() <= FILES_MAX, "it lists more than {FILES_MAX} system files");
+        let is_trusted = audience == Audience::Cluster;
+        // Such a checkpoint brings its own `/etc`.
+        let is_in_etc = |it: &SystemFile| is_trusted && path_of(&it.path).starts_with("/etc");
+        all.retain(|it| !is_in_etc(it) || it.content.is_some());
+        let is_hidden =
+            |it: &SystemFile| account.sandbox.is_some() && !sandbox::shows(path_of(&it.path));
+        // Most drafts of a tandem job have none, and its replies wait for this.
+        if !all.is_empty() {
+            as_user(account, || {
+                all.retain(|it| is_in_etc(it) || is_hidden(it) || !is_installed(it, digests));
+                Ok(())
+            })?;
+        }
+        let missing = all.into_iter().map(|it| Missing::new(reader, it)).collect::<Result<_>>()?;
+        Ok(Self { missing, owner: if is_trusted { (0, 0) } else { (account.uid, account.gid) } })
+    }
+
+    /// Checks that the copies fit on the disk that has `directory`.
+    pub(super) fn check_space(&self, directory: &Path) -> Result<()> {
+        let len = |it: &Missing| it.content.len() + PAGE_LEN * it.path.iter().count() as u64;
+        check_space(directory, self.missing.iter().map(len).fold(0, u64::saturating_add))
+    }
+
+    /// Writes the copies into the empty directory that the job sees as [`COPIES_DIR`].
+    pub(super) fn install(&self, reader: &Reader, copies: &Path) -> Result<()> {
+        // Their owner may reach them only through the job's read-only mount.
+        let private = copies.parent().context("the directory for copies has no parent")?;
+        fs::set_permissions(private, Permissions::from_mode(0o700))?;
+        for Missing { path, mode, content } in &self.missing {
+            let place = below(copies, path);
+            let write = || {
+                place.parent().map(fs::create_dir_all).transpose()?;
+                let file = File::create(&place)?;
+                fchown(&file, Some(self.owner.0), Some(self.owner.1))?;
+                file.set_permissions(Permissions::from_mode(mode & 0o755 | 0o444))?;
+                file.set_len(content.len())?;
+                reader.read(content, &mut |offset, bytes| Ok(file.write_all_at(bytes, offset)?))
+            };
+            write().with_context(|| format!("cannot write {place:?}"))?;
+        }
+        Ok(())
+    }
+}
+
+/// A file that is nearly all holes is not hashed, because a user can make one of any size.
+fn is_installed(file: &SystemFile, digests: &Cache) -> bool {
+    let path = path_of(&file.path);
+    let may_match = |found: fs::Metadata| {
+        let has_len = file.content.as_ref().is_none_or(|it| it.len() == found.len());
+        found.is_file() && has_len && found.len() / 512 <= found.blocks().max(8) * 1024
+    };
+    crate::job_files::libraries::is_system_path(path)
+        && fs::symlink_metadata(path).is_ok_and(may_match)
+        && digests.of_path(Path::new("/"), path).is_ok_and(|found| found.hash == file.hash)
+}
+
+impl Missing {
+    fn new(reader: &Reader, file: SystemFile) -> Result<Self> {
+        let inode = Inode { number: file.inode, born_ns: file.born_ns };
+        let path = relative_copy_path(file.path.as_bytes(), inode)
+            .context("it has a system file with an invalid path")?;
+        let content = file.content.with_context(|| {
+            format!("it uses {:?}, which is missing or differs on this node", path_of(&file.path))
+        })?;
+        reader.check(&content)?;
+        Ok(Self { path, mode: file.mode, content })
+    }
+}
+
+/// The result is checked and not the argument, from which [`copy_path`] strips both ends.
+fn relative_copy_path(original: &[u8], inode: Inode) -> Option<PathBuf> {
+    let copy = copy_path(original, inode).ok()?;
+    let path = Path::new(OsStr::from_bytes(&copy)).strip_prefix(COPIES_DIR).ok()?;
+    let is_valid = copy.len() < PATH_LEN_MAX
+        && !copy.contains(&0)
+        && path.iter().count() <= DEPTH_MAX
+        && path.components().all(|it| matches!(it, Component::Normal(_)));
+    is_valid.then(|| path.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_stays_in_its_directory() {
+        let of = |path: &str| relative_copy_path(path.as_bytes(), Inode { number: 1, born_ns: 2 });
+        assert_eq!(of("/usr/a (deleted)"), Some(format!("{:016}{:016}/usr/a", 1, 2).into()));
+        for path in ["/../../etc/passwd", "/.. (deleted)", "/usr/a\0", &"/a".repeat(DEPTH_MAX)] {
+            assert_eq!(of(path), None, "{path:?}");
+        }
+    }
+}

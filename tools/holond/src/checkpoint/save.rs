@@ -1,0 +1,491 @@
+//! Takes a checkpoint of a job on its home. See `docs/internals/checkpoint-save.md`.
+//!
+//! Nothing here changes the job's record or its files, so a failure needs no cleanup beyond ending
+//! the freeze, which the module also does by itself if the daemon dies.
+
+mod appended;
+mod baseline;
+mod memory;
+mod room;
+mod software;
+
+use super::restore::draft;
+use super::sections::{self, Clocks, Nfs, Processes};
+use super::Checkpoints;
+use crate::checkpoint_file::{Commit, Content, Writer};
+use crate::cluster::record::checkpoints::LogMark;
+use crate::cluster::record::JobState;
+use crate::host::time::now_rfc3339;
+use crate::host::{clock, tasks};
+use crate::job::inits;
+use crate::job::lifecycle::{end, lost_memory};
+use crate::job::logs::held_log;
+use crate::job_files::blocked::{Blocked, Cause};
+use crate::job_files::candidate::Candidate;
+use crate::job_files::links::SharedNames;
+use crate::job_files::{carry, kernel_state, ordinary, stubs, Audience, Progress};
+use crate::kernel::save::{Frozen, PacketMark, Saving};
+use crate::transfer::check::{self, PAUSE};
+use crate::transfer::{gather, ports, terminal};
+use anyhow::{anyhow, ensure, Context, Result};
+use baseline::Baseline;
+use ckpt::stored::Images;
+use holon_api::ProcessId;
+use nix::time::{clock_gettime, ClockId};
+use room::Room;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How often a checkpoint is attempted if the job changes under it.
+const ATTEMPTS_MAX: u32 = 3;
+/// How often the checkpoints of a tandem job include the work that precedes the freeze. In between,
+/// that would only delay its replies.
+const AHEAD_TIME: Duration = Duration::from_secs(60);
+/// The value of a process's dumpable flag with which its user may read its memory.
+const SUID_DUMP_USER: u8 = 1;
+
+#[derive(Debug, thiserror::Error)]
+#[error("a restore would refuse the checkpoint")]
+struct Unrestorable;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Options {
+    pub(crate) audience: Audience,
+    /// The UID on whose behalf it is taken.
+    pub(crate) requester: u32,
+    /// Whether the job stays frozen, and is ended once the checkpoint is complete.
+    pub(crate) stop: bool,
+    /// Whether the connections that leave the job are saved as reset, whatever its record says.
+    pub(crate) reset_connections: bool,
+}
+
+/// What earlier checkpoints have put into the same file.
+#[derive(Default)]
+pub(crate) struct Memo {
+    software: software::Memo,
+    files: carry::save::Memo,
+    /// The rest is used only for a tandem job.
+    log: appended::Memo,
+    baseline: Option<Baseline>,
+    saved_ahead: Option<Instant>,
+}
+
+impl Memo {
+    fn is_warm(&self) -> bool {
+        self.saved_ahead.is_some_and(|time| time.elapsed() < AHEAD_TIME)
+    }
+}
+
+/// A complete checkpoint.
+pub(crate) struct Saved {
+    pub(crate) commit: Commit,
+    pub(crate) pause_us: u64,
+    /// The size of its data, including what it shares with earlier checkpoints.
+    pub(crate) total_bytes: u64,
+    /// The length of the job's log in it.
+    pub(crate) log_len: u64,
+    /// The held output that its commit releases.
+    pub(crate) log: LogMark,
+    pub(crate) packets: PacketMark,
+}
+
+/// Appends a checkpoint of a job of this home to a file.
+pub(crate) fn take(
+    it: &Checkpoints,
+    job: u32,
+    writer: &mut Writer,
+    memo: &mut Memo,
+    options: Options,
+    progress: Progress<'_>,
+) -> Result<Saved, Blocked> {
+    let _turn = it.transfers.outgoing.wait_for_turn(job);
+    let (saved, frozen) = retry(it, job, writer, memo, options, progress)?;
+    if let Some(saving) = frozen {
+        stop(it, job, saving);
+    }
+    Ok(saved)
+}
+
+/// Exports a job, and calls `leave` while it is still frozen. It resumes unless that ends it.
+pub(crate) fn hand_over(
+    it: &Checkpoints,
+    job: u32,
+    writer: &mut Writer,
+    progress: Progress<'_>,
+    leave: &mut dyn FnMut(&Saved) -> Result<(), Blocked>,
+) -> Result<Saved, Blocked> {
+    let _turn = it.transfers.outgoing.wait_for_turn(job);
+    let options =
+        Options { audience: Audience::User, requester: 0, stop: true, reset_connections: false };
+    let (saved, _frozen) = retry(it, job, writer, &mut Memo::default(), options, progress)?;
+    leave(&saved).map(|()| saved)
+}
+
+/// With [`Options::stop`], this also returns what keeps the job frozen.
+fn retry(
+    it: &Checkpoints,
+    job: u32,
+    writer: &mut Writer,
+    memo: &mut Memo,
+    options: Options,
+    progress: Progress<'_>,
+) -> Result<(Saved, Option<Saving>), Blocked> {
+    let mut attempts = 0;
+    loop {
+        progress("checking its processes".into());
+        let job = match memo.is_warm() && !options.reset_connections {
+            // The freeze checks the processes too.
+            true => check::of_job(&it.transfers, job, true)?,
+            false => check::for_checkpoint(
+                &it.transfers,
+                job,
+                options.requester,
+                options.reset_connections,
+            )?,
+        };
+        attempts += 1;
+        match (Attempt { it, job, writer, memo, options, progress }).run() {
+            Err(blocked) if blocked.cause == Cause::Change && attempts < ATTEMPTS_MAX => {}
+            result => return result,
+        }
+    }
+}
+
+struct Attempt<'a> {
+    it: &'a Checkpoints,
+    job: Candidate,
+    writer: &'a mut Writer,
+    memo: &'a mut Memo,
+    options: Options,
+    progress: Progress<'a>,
+}
+
+/// What is noted in the freeze, and written after it.
+struct Noted {
+    job: sections::Job,
+    clocks: Clocks,
+    software: software::Used,
+    files: carry::save::Listed,
+    state_bytes: u64,
+    log: LogMark,
+}
+
+impl Attempt<'_> {
+    fn run(mut self) -> Result<(Saved, Option<Saving>), Blocked> {
+        let (it, number) = (self.it, self.job.record.job);
+        let (saving, earlier) = self.begin().map_err(failed)?;
+        // The daemon's copies would make the log look shared. A restart opens it again.
+        if self.job.record.has_log && !self.job.record.has_terminal {
+            it.jobs.restartables.drop_job(number);
+        }
+        (self.progress)("bringing its processes home".into());
+        gather::processes(&it.transfers, &self.job, self.options.requester)?;
+        self.writer.begin();
+        self.save_ahead()?;
+        let room = (!self.options.stop).then(|| Room::of(self.job.init.instance));
+        (self.progress)("pausing it".into());
+        let (root, frozen) = self.freeze(&saving)?;
+        let noted = self.save_frozen(root, &frozen);
+        it.jobs.sessions.resume_input(number);
+        let kept_room = room.as_ref().filter(|_| self.is_tandem()).map(Room::unclaimed);
+        let finished = self.finish(&saving, &frozen, noted?, room, earlier.as_deref());
+        let (saved, memory) = finished.map_err(|error| match error.is::<Unrestorable>() {
+            true => failed(error).fix("the job keeps running; remove the cause, and try again"),
+            false => failed(error),
+        })?;
+        let Some(room) = kept_room else {
+            return Ok((saved, self.options.stop.then_some(saving)));
+        };
+        self.memo.baseline = Some(Baseline::keep(saving, room, memory, frozen.memory_len));
+        Ok((saved, None))
+    }
+
+    fn is_tandem(&self) -> bool {
+        let Options { audience, stop, .. } = self.options;
+        self.job.record.checkpoints.tandem && audience == Audience::Cluster && !stop
+    }
+
+    /// If the module tracks changes, this also returns the memory with which it compares.
+    fn begin(&mut self) -> Result<(Saving, Option<Vec<Content>>)> {
+        if !self.is_tandem() {
+            return Ok((Saving::begin(self.job.record.job)?, None));
+        }
+        let (previous, memory) = self.memo.baseline.take().and_then(Baseline::take).unzip();
+        Ok((Saving::track(self.job.record.job, previous)?, Some(memory.unwrap_or_default())))
+    }
+
+    /// Does what keeps work out of the freeze.
+    fn save_ahead(&mut self) -> Result<(), Blocked> {
+        if self.memo.is_warm() && self.writer.repeat_section(carry::save::ETC) {
+            return Ok(());
+        }
+        (self.progress)("saving its files".into());
+        self.memo.software.warm_up(self.it, &self.job);
+        let Self { it, job, writer, memo, options, progress } = self;
+        carry::save::ahead(&it.files, job, writer, &mut memo.files, options.audience, *progress)?;
+        kernel_state::stored::save_ahead(job, writer)?;
+        self.job.write_back();
+        self.memo.saved_ahead = self.is_tandem().then(Instant::now);
+        Ok(())
+    }
+
+    fn freeze(&self, saving: &Saving) -> Result<(ProcessId, Frozen), Blocked> {
+        let Self { it, job, options, .. } = self;
+        // Even if root asks, an exported file is for the job's user.
+        let requester = match options.audience {
+            Audience::User => job.record.account.uid,
+            Audience::Cluster => options.requester,
+        };
+        freeze(it, job, saving, requester)
+    }
+
+    /// Saves what could change once the job resumes, except for its private memory.
+    fn save_frozen(&mut self, root: ProcessId, frozen: &Frozen) -> Result<Noted, Blocked> {
+        let (it, clocks) = (self.it, clocks_of(&self.job).map_err(failed)?);
+        self.check_frozen(root, frozen)?;
+        self.job.freeze_links()?;
+        let names = SharedNames::of(&self.job)?;
+        if self.options.audience == Audience::Cluster {
+            ordinary::writers::mark_checkpoint(&it.files, &self.job)?;
+        }
+        let log = self.mark_log().context("cannot save its log").map_err(failed)?;
+        let Self { job, writer, .. } = self;
+        if let Some(state) = terminal::capture(&it.transfers, root.job)? {
+            writer.section(sections::TERMINAL, &state).map_err(failed)?;
+        }
+        job.write_back();
+        stubs::save(job, writer).map_err(failed)?;
+        let (memo, audience) = (&mut self.memo.files, self.options.audience);
+        let files = carry::save::frozen(&it.files, job, writer, memo, audience, self.progress)?;
+        names.check()?;
+        let state_bytes = kernel_state::stored::save(job, writer, audience)?;
+        let software = self.memo.software.used(it, job)?;
+        Ok(Noted { job: describe(it, job), clocks, software, files, state_bytes, log })
+    }
+
+    /// Marks the end of a held log, and saves that of a tandem job.
+    fn mark_log(&mut self) -> Result<LogMark> {
+        let record = &self.job.record;
+        if !record.checkpoints.hold_output {
+            return Ok(LogMark::default());
+        }
+        let (log, released) = (held_log::open(record.job)?, record.checkpoints.released);
+        let mark = held_log::advance(&log, released)?;
+        if self.is_tandem() {
+            // After a restore, readers may at first get the range of the previous mark.
+            let kept = LogMark { start: mark.start.min(released.start), ..mark };
+            self.memo.files.log = Some(self.memo.log.save(&log, kept, self.writer)?);
+        }
+        Ok(mark)
+    }
+
+    fn check_frozen(&self, root: ProcessId, frozen: &Frozen) -> Result<(), Blocked> {
+        let Candidate { record, init, .. } = &self.job;
+        let is_same = self.it.cluster.job(record.job).is_some_and(|now| {
+            (now.restarts, now.state, now.main_pid)
+                == (record.restarts, record.state, record.main_pid)
+        });
+        let has_command = record.state != JobState::Running
+            || root.pid == record.main_pid && inits::noted_exit(init.instance, root.pid).is_none();
+        if !is_same || !has_command {
+            return Err(changed());
+        }
+        if self.options.audience == Audience::Cluster {
+            // Any node may have to restore it.
+            terminal::inner::check_nodes(&self.it.transfers, &self.job, |_| true)?;
+        }
+        if self.options.audience == Audience::User && record.account.uid != 0 {
+            let links = self.job.links()?;
+            check_dumpable(&frozen.manifests).and_then(|()| check_modes(&links)).map_err(
+                |error| {
+                    failed(error).fix("leave out --to, so that the cluster keeps the checkpoint")
+                },
+            )?;
+            if !record.addresses.is_empty() && !record.reset_connections {
+                check_connections(frozen)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Saves the memory, lets the job resume as early as possible, and completes the checkpoint.
+    fn finish(
+        &mut self,
+        saving: &Saving,
+        frozen: &Frozen,
+        noted: Noted,
+        room: Option<Room>,
+        earlier: Option<&[Content]>,
+    ) -> Result<(Saved, Vec<Content>)> {
+        let Self { it, job, writer, memo, options, progress } = self;
+        if options.audience == Audience::User && !job.record.account.is_tenant {
+            writer.stop_indexing();
+        }
+        let (memory, pause) = memory::save(saving, frozen, room, earlier, writer, *progress)?;
+        (*progress)("saving its programs and libraries".into());
+        let user = (options.audience == Audience::User).then_some(&job.record.account);
+        let software = memo.software.store(noted.software, user, writer)?;
+        let (manifests, freeze_image) =
+            (writer.store_image(&frozen.manifests)?, writer.store_image(&frozen.freeze_image)?);
+        let contents = software.iter().flat_map(|it| &it.content).chain(&memory);
+        let total_bytes: u64 =
+            contents.chain([&manifests, &freeze_image]).map(Content::stored_len).sum();
+        let processes = Processes { manifests, freeze_image, memory, clocks: noted.clocks };
+        let files = noted.files.store(writer)?;
+        writer.section(sections::PROCESSES, &processes)?;
+        writer.section(sections::SYSTEM_FILES, &software)?;
+        writer.section(sections::JOB, &noted.job)?;
+        // The checkpoint would preserve the damage, and replace one that predates it.
+        ensure!(
+            !lost_memory::has_victim(&it.jobs, job.init.instance),
+            "one of its processes has lost memory with another node"
+        );
+        (*progress)("checking that it can be restored".into());
+        draft::check(it, writer, &job.record, options.audience).context(Unrestorable)?;
+        (*progress)("syncing the checkpoint".into());
+        let commit = writer.commit()?;
+        let pause_us = pause.unwrap_or_else(|| frozen.since.elapsed()).as_micros().try_into()?;
+        let total_bytes = total_bytes + files.total_bytes + noted.state_bytes;
+        let (log_len, log, packets) = (files.log_len, noted.log, frozen.packets);
+        Ok((Saved { commit, pause_us, total_bytes, log_len, log, packets }, processes.memory))
+    }
+}
+
+/// Freezes a job, and waits for blockers that usually pass.
+pub(crate) fn freeze(
+    it: &Checkpoints,
+    job: &Candidate,
+    saving: &Saving,
+    requester: u32,
+) -> Result<(ProcessId, Frozen), Blocked> {
+    let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
+    let began = Instant::now();
+    loop {
+        let root = check::root_process(&it.transfers, job)?.ok_or_else(changed)?;
+        match saving
+            .freeze(root, requester, writes_to_nfs, job.record.reset_connections)
+            .map_err(failed)?
+        {
+            Ok(frozen) => return Ok((root, frozen)),
+            Err(why) if began.elapsed() < it.node.time(check::patience(&why)) => {
+                std::thread::sleep(it.node.time(PAUSE));
+            }
+            Err(why) => return Err(check::refused(&why, root)),
+        }
+    }
+}
+
+/// Saves only the processes of a frozen job. If it `resumes`, it does so as early as possible.
+pub(crate) fn processes(
+    job: &Candidate,
+    (saving, frozen): (&Saving, &Frozen),
+    resumes: bool,
+    writer: &mut Writer,
+    progress: Progress<'_>,
+) -> Result<()> {
+    let (clocks, room) = (clocks_of(job)?, resumes.then(|| Room::of(job.init.instance)));
+    let (memory, _) = memory::save(saving, frozen, room, None, writer, progress)?;
+    let (manifests, freeze_image) =
+        (writer.store_image(&frozen.manifests)?, writer.store_image(&frozen.freeze_image)?);
+    writer.section(sections::PROCESSES, &Processes { manifests, freeze_image, memory, clocks })
+}
+
+/// Applies the rule by which Linux denies a user the memory and the core dump of a process.
+fn check_dumpable(manifests: &[u8]) -> Result<()> {
+    for manifest in ckpt::tree::decode(manifests).map_err(|error| anyhow!("{error}"))? {
+        let process = manifest.subject.process;
+        ensure!(
+            manifest.creds.dumpable == SUID_DUMP_USER,
+            "{} ({}) is not dumpable, so its user may not read its memory",
+            ProcessId { job: process.job.0, pid: process.pid.0 },
+            manifest.task.comm.escape_ascii()
+        );
+    }
+    Ok(())
+}
+
+/// A user's restore of a file resets all connections of the job's address.
+fn check_connections(frozen: &Frozen) -> Result<(), Blocked> {
+    let images = Images::decode(&frozen.manifests, &frozen.freeze_image)
+        .map_err(|error| Blocked::new(Cause::Job, error))?;
+    if !images.has_inner_connections() {
+        return Ok(());
+    }
+    let why = "it has its own address and a TCP connection to itself, which a user's restore of a \
+               file would reset";
+    let fix = "leave out --to, so that the cluster keeps the checkpoint with the connection, or \
+               add --reset-connections";
+    Err(Blocked::new(Cause::Job, why).fix(fix))
+}
+
+fn clocks_of(job: &Candidate) -> Result<Clocks> {
+    let clock::Clocks { monotonic_ns, boottime_ns } = clock::Clocks::of_process(job.init.pid)?;
+    let realtime = Duration::from(clock_gettime(ClockId::CLOCK_REALTIME)?);
+    Ok(Clocks { monotonic_ns, boottime_ns, realtime_ns: realtime.as_nanos().try_into()? })
+}
+
+fn describe(it: &Checkpoints, job: &Candidate) -> sections::Job {
+    let record = job.record.clone();
+    let nfs = job.nfs.iter().map(|mount| Nfs {
+        path: mount.path().as_os_str().into(),
+        source: mount.source.clone(),
+        is_read_only: mount.is_read_only(),
+    });
+    sections::Job {
+        number: record.job,
+        name: record.name,
+        command: record.command,
+        uid: record.account.uid,
+        gid: record.account.gid,
+        user: record.account.name,
+        main_pid: record.main_pid,
+        status: record.status.filter(|_| record.state != JobState::Running),
+        hostname: record.hostname.unwrap_or_else(|| it.node.name().into()),
+        addresses: record.addresses,
+        nfs: nfs.collect(),
+        node: it.node.name().into(),
+        taken: now_rfc3339(),
+    }
+}
+
+/// Kills the job while it is still frozen, so that its files stay as the checkpoint has them.
+fn stop(it: &Checkpoints, job: u32, saving: Saving) {
+    const KILLED: i32 = 128 + libc::SIGKILL;
+    let why = Some("stopped after a checkpoint".to_owned());
+    it.cluster.change_job(job, |record| record.status = record.status.or(Some(KILLED)));
+    ports::reset_when_killed(&it.transfers, job);
+    end::over(&it.jobs, job, JobState::Ended, why.clone());
+    drop(saving);
+    if let Some(session) = it.jobs.sessions.of_job(job) {
+        // Its client may be slow to read the remaining output.
+        let jobs = it.jobs.clone();
+        tasks::spawn(move || session.finish(&jobs, KILLED, why));
+    }
+}
+
+fn failed(error: anyhow::Error) -> Blocked {
+    Blocked::new(Cause::Job, error)
+}
+
+/// The restore of an exported file would refuse these only when it opens them, which no check of
+/// the checkpoint does. The copies belong to the job's user.
+fn check_modes(links: &[PathBuf]) -> Result<()> {
+    let is_mapping = |link: &Path| link.parent().is_some_and(|it| it.ends_with("map_files"));
+    for link in links.iter().filter(|it| !is_mapping(it)) {
+        let Ok(mode) = link.metadata().map(|it| it.mode()) else { continue };
+        if link.ends_with("exe") {
+            let is_plain = mode & (libc::S_ISUID | libc::S_ISGID) == 0 && mode & 0o111 != 0;
+            ensure!(is_plain, "its program {:?} is set-ID or not executable", link.read_link()?);
+        } else if mode & libc::S_IFMT == libc::S_IFIFO && mode & 0o600 != 0o600 {
+            // An anonymous pipe has no path.
+            let path = link.read_link()?;
+            ensure!(!path.is_absolute(), "its named pipe {path:?} is not readable and writable");
+        }
+    }
+    Ok(())
+}
+
+fn changed() -> Blocked {
+    Blocked::new(Cause::Change, "its processes keep changing").fix("try again")
+}

@@ -1,0 +1,133 @@
+//! Saves the private memory of a frozen job, and decides when the job resumes.
+
+use super::room::Room;
+use crate::checkpoint_file::{Content, Extent, Writer};
+use crate::job_files::Progress;
+use crate::kernel::save::{Frozen, Pages, Saving};
+use anyhow::{anyhow, ensure, Context, Result};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+/// The buffer grows once it has been filled. Clearing a large one would delay a small increment.
+const FIRST_BUFFER_LEN: usize = 64 << 10;
+const BUFFER_LEN: usize = 1 << 20;
+/// After how many bytes the progress is reported, and a frozen job may resume.
+const STEP_LEN: u64 = 16 << 20;
+/// How often the free memory is checked while a snapshot exists. The kernel's events come only
+/// when a limit has been hit.
+const WATCH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Returns the memory of each process, and for how long the job was paused. It resumes as soon as a
+/// copy of the unread rest fits into `room`. Without that, it stays frozen.
+///
+/// If `saving` tracks changes, `earlier` has the memory in the checkpoint that it compares with.
+pub(super) fn save(
+    saving: &Saving,
+    frozen: &Frozen,
+    room: Option<Room>,
+    earlier: Option<&[Content]>,
+    writer: &mut Writer,
+    progress: Progress<'_>,
+) -> Result<(Vec<Content>, Option<Duration>)> {
+    let members = ckpt::tree::parts(&frozen.manifests).map_err(|error| anyhow!("{error}"))?.len();
+    let (all, total) = (vec![Content::default(); members], frozen.memory_len);
+    let rest = &AtomicU64::new(total);
+    let is_kept = earlier.is_some();
+    let earlier = earlier.into_iter().flatten().map(|it| it.extents().collect()).collect();
+    let mut copier =
+        Copier { saving, writer, progress, total, rest, all, earlier, buffer: Vec::new() };
+    let Some(mut room) = room else {
+        return copier.finish(true).map(|()| (copier.all, None));
+    };
+    while !room.claim(rest.load(Relaxed)) && copier.step(true)? {}
+    if !saving.thaw()? {
+        drop(room);
+        copier.finish(true)?;
+        return Ok((copier.all, saving.thaw()?.then(|| frozen.since.elapsed())));
+    }
+    let pause = frozen.since.elapsed();
+    // A snapshot that is kept does not shrink as it is read.
+    let whole = AtomicU64::new(rest.load(Relaxed));
+    let rest = if is_kept { &whole } else { rest };
+    std::thread::scope(|scope| {
+        let (copying, ended) = mpsc::channel();
+        let watcher = std::thread::Builder::new()
+            .spawn_scoped(scope, move || watch(saving, room, rest, &ended))?;
+        let copied = copier.finish(false);
+        drop(copying);
+        ensure!(
+            matches!(watcher.join(), Ok(true)),
+            "memory has become short while it was being saved, so its snapshot was given up"
+        );
+        copied
+    })?;
+    Ok((copier.all, Some(pause)))
+}
+
+/// Discards the snapshot and returns `false` if memory becomes short. This has a thread of its own,
+/// because a write of the checkpoint can block for long.
+pub(super) fn watch(
+    saving: &Saving,
+    mut room: Room,
+    rest: &AtomicU64,
+    ended: &Receiver<()>,
+) -> bool {
+    while ended.recv_timeout(WATCH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        if !room.keep(rest.load(Relaxed)) {
+            saving.discard();
+            return false;
+        }
+    }
+    true
+}
+
+struct Copier<'a> {
+    saving: &'a Saving,
+    writer: &'a mut Writer,
+    progress: Progress<'a>,
+    /// The approximate size of all memory, and of the unread part.
+    total: u64,
+    rest: &'a AtomicU64,
+    all: Vec<Content>,
+    earlier: Vec<Vec<Extent>>,
+    /// Allocated at its first use, which is normally after the pause.
+    buffer: Vec<u8>,
+}
+
+impl Copier<'_> {
+    /// Copies [`STEP_LEN`] bytes. Returns `false` at the end.
+    fn step(&mut self, is_frozen: bool) -> Result<bool> {
+        let (before, mut len) = (self.rest.load(Relaxed), 0);
+        let state = if is_frozen { " while it is paused" } else { "" };
+        let (done, total) = ((self.total - before) >> 20, self.total.div_ceil(1 << 20));
+        (self.progress)(format!("saving its memory{state}: {done} of {total} MiB"));
+        self.buffer.resize(self.buffer.len().max(FIRST_BUFFER_LEN), 0);
+        while len < STEP_LEN {
+            let Some(Pages { member, address, bytes, unchanged }) =
+                self.saving.read(&mut self.buffer)?
+            else {
+                self.rest.store(0, Relaxed);
+                return Ok(false);
+            };
+            let content = self.all.get_mut(member).context("pages of an unknown process")?;
+            if unchanged == 0 {
+                self.writer.add(content, address, bytes)?;
+            } else {
+                let earlier = self.earlier.get(member).context("a new process has old pages")?;
+                content.repeat(earlier, address, unchanged)?;
+            }
+            len += bytes.len() as u64 + unchanged;
+            self.rest.store(before.saturating_sub(len), Relaxed);
+            if bytes.len() == FIRST_BUFFER_LEN {
+                self.buffer.resize(BUFFER_LEN, 0);
+            }
+        }
+        Ok(true)
+    }
+
+    fn finish(&mut self, is_frozen: bool) -> Result<()> {
+        while self.step(is_frozen)? {}
+        Ok(())
+    }
+}

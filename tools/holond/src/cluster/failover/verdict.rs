@@ -1,0 +1,94 @@
+//! Declares a node dead for the purposes of remote memory.
+//!
+//! One node's timeout decides nothing, because the silent node may be reachable by others and
+//! return with all of its pages. It is declared dead only when a majority has seen it down for
+//! `lost_after_ms`. Pages stored only there are then lost and faults on them fail, pages with a
+//! second copy are replicated again, and the pages that it stored here are freed.
+//!
+//! The decision is final for that incarnation of the node. If it reconnects, it is notified and
+//! declares the notifier dead in turn. Otherwise it would keep pages that are never requested, and
+//! its processes would wait for pages that were freed.
+
+use crate::cluster::requests::DownFor;
+use crate::cluster::Cluster;
+use crate::host::tasks;
+use crate::rpc::{CallError, QUERY_TIME};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Starts a vote on each node that has been down for long enough. Called every second.
+pub(crate) fn tick(cluster: &Arc<Cluster>) {
+    if cluster.node.device.is_none() || !cluster.has_quorum() {
+        return;
+    }
+    let time = lost_after(cluster);
+    let due: Vec<u32> = {
+        let mut state = cluster.state();
+        let due = state.down_since.iter().filter(|(_, since)| since.elapsed() >= time);
+        let due: Vec<u32> = due.map(|(slot, _)| *slot).collect();
+        // Skip the nodes on which a vote is in progress or has succeeded.
+        due.into_iter().filter(|slot| state.given_up.insert(*slot)).collect()
+    };
+    for slot in due {
+        let cluster = cluster.clone();
+        tasks::spawn(move || {
+            if !decide(&cluster, slot) {
+                cluster.state().given_up.remove(&slot);
+            }
+        });
+    }
+}
+
+fn lost_after(cluster: &Cluster) -> Duration {
+    cluster.node.time(cluster.node.config.memory.lost_after)
+}
+
+/// Holds the vote and applies its result. Returns false if it has to be repeated.
+fn decide(cluster: &Arc<Cluster>, slot: u32) -> bool {
+    let time = lost_after(cluster);
+    let sets = cluster.state().membership.ours.sets.clone();
+    let request = DownFor { slot, sets: sets.clone() };
+    let votes = cluster.call_each(&cluster.voters(), &request, QUERY_TIME);
+    let votes = votes.iter().filter(|(_, reply)| has_missed(reply, time));
+    let votes: Vec<u32> = votes.map(|(slot, _)| *slot).collect();
+    let is_decided = match cluster.uses_log() {
+        true => cluster.is_majority(&votes),
+        false => cluster.have_decided(&sets, &votes),
+    };
+    is_decided && cluster.listener().declare_dead(slot)
+}
+
+/// Whether the voter has seen the node down for at least `time`.
+fn has_missed(reply: &Result<Option<u64>, CallError>, time: Duration) -> bool {
+    matches!(reply, Ok(Some(ms)) if Duration::from_millis(*ms) >= time)
+}
+
+/// The notice for a peer whose current incarnation this node has declared dead.
+pub(crate) fn given_up(cluster: &Cluster, slot: u32) -> Option<DeathNotice> {
+    let device = cluster.node.device.as_ref()?;
+    let yours = device.given_up(slot).ok().flatten()?;
+    Some(DeathNotice { mine: device.incarnation().ok()?, yours })
+}
+
+/// The notice that one module incarnation has declared another dead.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DeathNotice {
+    /// The sender's incarnation.
+    pub(crate) mine: [u8; 16],
+    /// The incarnation that was declared dead.
+    pub(crate) yours: [u8; 16],
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_who_has_missed_it_for_long_counts() {
+        let time = Duration::from_secs(10);
+        let counts = |ms| has_missed(&Ok(ms), time);
+        assert_eq!([Some(10_000), Some(9_999), None].map(counts), [true, false, false]);
+        assert!(!has_missed(&Err(CallError::Down), time));
+    }
+}

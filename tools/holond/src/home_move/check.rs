@@ -1,0 +1,92 @@
+//! Decides whether a job's home can move to a node, without disturbing the job.
+
+use super::requests::{LeaveHome, OfferHome};
+use super::HomeMoves;
+use crate::job::checks;
+use crate::job_files::blocked::{Blocked, Cause};
+use crate::job_files::candidate::Candidate;
+use crate::job_files::{displace, kernel_state, libraries, software};
+use crate::transfer::check::{add_plan, of_job, of_processes};
+use crate::transfer::{ports, terminal};
+
+/// Makes all checks.
+pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked> {
+    let LeaveHome { job, to, requester, takes_files, reset_connections } = *how;
+    let _checks = checks::pause(&it.jobs, job);
+    let mut candidate = of_job(&it.transfers, job, takes_files)?;
+    candidate.record.reset_connections |= reset_connections;
+    if candidate.record.account.is_tenant {
+        let why = "it belongs to another cluster, to which it returns when this node is cordoned";
+        return Err(Blocked::new(Cause::Job, why));
+    }
+    candidate.copies_state &= !is_older(it, to);
+    of_processes(&it.transfers, &candidate, requester)?;
+    if candidate.copies_state {
+        kernel_state::transfer::check(&candidate)?;
+    }
+    add_plan(&it.transfers, &mut candidate)?;
+    candidate.remote_sockets = ports::used_elsewhere(&it.transfers, job);
+    match of_target(it, &candidate, to) {
+        // If the target lacks such a mount, a stub can take its place.
+        Err(_) if candidate.record.takes_files && candidate.drop_unused_nfs()? => {
+            of_target(it, &candidate, to)?;
+        }
+        result => result?,
+    }
+    Ok(candidate)
+}
+
+fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
+    let name = it.node.config.name(to);
+    let (cordon, refuses_guests) = {
+        let state = it.cluster.state();
+        (
+            state.cordons.why(to).cloned(),
+            state.refuses_guests(to) && job.record.disk_node != Some(to),
+        )
+    };
+    let problem = match cordon {
+        _ if to == it.node.own() => Some(format!("{name} is already its home")),
+        _ if !it.cluster.is_up(to) => Some(format!("{name} is down")),
+        Some(reason) => Some(format!("{name} is cordoned: {reason}")),
+        None => refuses_guests.then(|| format!("{name} takes no guests")),
+    };
+    problem.map_or(Ok(()), |why| Err(Blocked::new(Cause::Target, why)))?;
+    let (record, nfs) = (job.record.clone(), job.nfs.clone());
+    if !record.copies_files() {
+        it.files.ask_target(
+            to,
+            &OfferHome { record, nfs, files: Vec::new(), ports: Vec::new() },
+            &[],
+        )?;
+        return displace::check(&it.files, job, to);
+    }
+    let is_ordinary = record.takes_files || record.is_carried_away();
+    if (is_ordinary || !record.carried.is_empty()) && !can_carry(it, to) {
+        let why = format!("{name} runs an older release, which cannot take the job's files");
+        return Err(Blocked::new(Cause::Target, why).fix(format!("upgrade Holon on {name}")));
+    }
+    terminal::inner::check_nodes(&it.transfers, job, |slot| slot == to)?;
+    let files = libraries::required(&it.files, job)?;
+    it.files.ask_target(to, &OfferHome { record, nfs, files, ports: ports::of_job(job)? }, &[])?;
+    if is_ordinary {
+        displace::check(&it.files, job, to)?;
+    }
+    // A returning job gets the software that it would have had if it had stayed.
+    match job.record.is_portable_at(to) {
+        true => software::check(&it.files, to),
+        false => Ok(()),
+    }
+}
+
+/// A node that is no target at all is refused later, with the better reason.
+fn is_older(it: &HomeMoves, slot: u32) -> bool {
+    let is_target = it.cluster.state().targets().any(|(target, _)| target == slot);
+    is_target && !can_carry(it, slot)
+}
+
+fn can_carry(it: &HomeMoves, slot: u32) -> bool {
+    const FIRST_VERSION: u32 = 9;
+    let info = it.cluster.state().targets().find(|(target, _)| *target == slot);
+    info.and_then(|(_, info)| info.version.parse().ok()).is_some_and(|it: u32| it >= FIRST_VERSION)
+}

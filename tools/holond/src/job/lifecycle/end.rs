@@ -1,0 +1,572 @@
+//! Ends a job: its command exits, then its last process on any node, and then its namespaces are
+//! removed on all nodes.
+
+mod durable;
+mod report;
+
+pub(crate) use report::await_outcome;
+
+use super::restart::{self, Outcome};
+use super::{adopt, exec, failure, fence, lost_memory, oom, periodic};
+use crate::cluster::failover::takeover;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::ForgetJob;
+use crate::cluster::table::store;
+use crate::host::cgroup::{self, Instance};
+use crate::host::tasks;
+use crate::job::address::recovery;
+use crate::job::init_handle::{InitEvent, InitHandle};
+use crate::job::logs::held;
+use crate::job::requests::HasProcesses;
+use crate::job::{inits, lent, Jobs};
+use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
+use holon_api::ProcessId;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const SIGNAL_BASE: i32 = 128;
+
+/// Converts a wait status to the exit status that a shell would report.
+pub(crate) fn status_code(status: i32) -> i32 {
+    if libc::WIFEXITED(status) {
+        libc::WEXITSTATUS(status)
+    } else {
+        SIGNAL_BASE + libc::WTERMSIG(status)
+    }
+}
+
+/// Handles an event from a job's init on this node.
+pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent) {
+    let job = init.instance.job;
+    match news {
+        InitEvent::Exited(pid, status) => {
+            let pid = pid.unsigned_abs();
+            exec::exited(jobs, ProcessId { job, pid }, status);
+            jobs.checks.exited(job, pid, status);
+            let mut state = jobs.cluster.state();
+            // A restored command has the same PID as the one that it replaces, as has a service's.
+            let first_run = state.jobs.get(job).and_then(|record| match record.is_service() {
+                true => Some(record.restarts),
+                false => record.checkpoints.restored.map(|it| it.run),
+            });
+            let is_replaced = first_run.is_some_and(|run| init.instance.restarts < run);
+            if is_replaced || !state.jobs.command_ended(jobs.node.own(), job, pid, status) {
+                return;
+            }
+            inits::note_exit(init.instance, pid, status);
+            // The task also exits here when the process has moved to the job's new home. The end of
+            // the move handles the noted exit if it has not, and reads it under the same lock.
+            if state.jobs.get(job).is_some_and(|record| record.moving_to.is_none()) {
+                drop(state);
+                // This may wait for the module to report a lost node, so use another thread.
+                let jobs = jobs.clone();
+                tasks::spawn(move || main_ended(&jobs, job, pid, status));
+            }
+        }
+        InitEvent::Signalled(received) => crate::job::mirror::signals::forward(jobs, job, received),
+        InitEvent::Count => {
+            let is_finishing = |r: JobRecord| r.state == JobState::Finishing;
+            if jobs.cluster.job(job).is_some_and(is_finishing) {
+                let jobs = jobs.clone();
+                tasks::spawn(move || finish_if_empty(&jobs, job));
+            }
+        }
+        InitEvent::Gone => init_gone(jobs, init),
+    }
+}
+
+/// Handles the exit of a job's first process. One exit can be reported twice, by a restarted daemon
+/// or by the end of a failed move of the home, and only one of the calls then has an effect.
+pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
+    let code = status_code(status);
+    if let Some(record) = jobs.cluster.job(job).filter(JobRecord::is_service) {
+        return jobs.supervisor().on_exit(&record, pid, code);
+    }
+    let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
+    let is_victim = lost
+        || restart::knows_partial_loss(jobs, job)
+        || lost_memory::needs_restart(jobs, ProcessId { job, pid }, status);
+    let restart = if is_victim { restart::attempt(jobs, job, pid) } else { Outcome::Declined };
+    if restart == Outcome::Handled {
+        return;
+    }
+    if lost {
+        recovery::reset_clients(jobs, job);
+    }
+    let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(jobs, job));
+    let survives = restart == Outcome::Declined && has_survivors(jobs, job);
+    // A power cut during this sync still leads to a restore. Other processes must not run on while
+    // the record lacks the exit, because a checkpoint would lack it too.
+    let is_last_chance = |it: &JobRecord| {
+        it.awaits_exit(pid) && !it.checkpoints.is_unused() && !it.checkpoints.hold_output
+    };
+    let record = jobs.cluster.job(job).filter(is_last_chance);
+    if let Some(record) = record.filter(|_| !survives && !has_processes(jobs, job)) {
+        durable::sync(jobs, &record);
+    }
+    let mut applies = false;
+    jobs.cluster.change_job(job, |r| {
+        applies = if restart == Outcome::Failed {
+            r.state == JobState::Starting
+        } else {
+            r.awaits_exit(pid)
+        };
+        if applies {
+            r.state = JobState::Finishing;
+            r.status = Some(code);
+            r.checkpoints.surviving_run = survives.then_some(r.restarts);
+            if r.has_exited_for_good() {
+                r.require_confirmation();
+            }
+        }
+    });
+    if !applies {
+        return;
+    }
+    let note =
+        lost.then(|| "the node that was running it failed".to_owned()).or(out_of_memory.flatten());
+    report::confirm(jobs, job, None);
+    if let Some(session) = jobs.sessions.of_job(job) {
+        // Its client is to learn of the write-back, unless that has to wait for other processes.
+        if jobs.cluster.job(job).is_some_and(|it| it.has_copies()) && !has_processes(jobs, job) {
+            finish_if_empty(jobs, job);
+        }
+        session.finish(jobs, code, note);
+    }
+    finish_if_empty(jobs, job);
+}
+
+/// Whether a job whose command has exited has other processes that a takeover should restore. A job
+/// in the foreground has none, because its client is about to report its end.
+fn has_survivors(jobs: &Jobs, job: u32) -> bool {
+    jobs.cluster.job(job).is_some_and(|it| it.has_log && !it.checkpoints.is_unused())
+        && restart::is_wanted(jobs, job)
+        && periodic::all_know_survivors(jobs)
+        && has_processes(jobs, job)
+}
+
+fn has_processes(jobs: &Jobs, job: u32) -> bool {
+    // The init reports that it is empty after the exit, but before it replies to a later request.
+    jobs.inits.get(job).is_some_and(|init| adopt::commands(jobs, &init).is_ok() && !init.is_empty())
+}
+
+/// Ends a job of this home whose command has exited, if it has no process left on any node.
+pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
+    let ours = |r: &JobRecord| {
+        r.home == jobs.node.own() && r.state == JobState::Finishing && r.moving_to.is_none()
+    };
+    if !jobs.cluster.job(job).as_ref().is_some_and(ours) || !report::confirm(jobs, job, None) {
+        return;
+    }
+    let Some(record) = jobs.cluster.job(job).filter(ours) else { return };
+    let init = jobs.inits.get(job);
+    // Processes that the fence has killed have not finished.
+    let is_unfinished =
+        || init.as_ref().is_some_and(|init| !init.is_empty()) || fence::is_revoked(jobs, job);
+    if record.runs_again() && is_unfinished() || jobs.address_holds.contains(job) {
+        return;
+    }
+    let is_empty = || {
+        if init.as_ref().is_some_and(|init| !init.is_empty()) {
+            return false;
+        }
+        oom::report(jobs, job);
+        // A node that does not reply is asked again at the next tick.
+        !may_run_elsewhere(jobs, job)
+    };
+    if !init.as_ref().map_or_else(is_empty, |init| init.admission.close_if(is_empty)) {
+        return;
+    }
+    if restart::has_partial_loss(jobs, &record) {
+        return restart::on_partial_loss(jobs, job);
+    }
+    if !is_durable(jobs, &record) {
+        return;
+    }
+    if held::release_rest(jobs, job)
+        && lent::commit_results(jobs, job)
+        && commit_end(jobs, &record)
+        // `job wait` must not return before the results are in place.
+        && jobs.deliver_results.get().is_none_or(|deliver| deliver(job))
+    {
+        conclude(jobs, job, JobState::Ended, None, |_| ());
+    }
+}
+
+/// Syncs the files of the empty run `seen`. If that has ever failed, the job is lost, which keeps
+/// its checkpoint and its copies.
+fn is_durable(jobs: &Arc<Jobs>, seen: &JobRecord) -> bool {
+    if seen.checkpoints.emptied_run != Some(seen.restarts) && seen.committed_exit().is_none() {
+        durable::sync(jobs, seen);
+    }
+    let is_same = |now: &JobRecord| (now.restarts, now.state) == (seen.restarts, seen.state);
+    let Some(now) = jobs.cluster.job(seen.job).filter(is_same) else { return false };
+    let Some(why) = now.sync_error() else { return true };
+    over(jobs, seen.job, JobState::Lost, Some(format!("its files cannot be synced: {why}")));
+    false
+}
+
+/// Records that the finishing run `seen` has no processes, and returns whether its job may end.
+///
+/// A rollback also empties a run, so the record decides which of the two has come first. If the run
+/// has survived its command, a majority must know of its end before anybody sees the results,
+/// because a takeover would otherwise run the job to a second end.
+fn commit_end(jobs: &Jobs, seen: &JobRecord) -> bool {
+    let (job, run) = (seen.job, Some(seen.restarts));
+    let (has_survived, has_quorum) =
+        (seen.checkpoints.surviving_run == run, jobs.cluster.has_quorum());
+    if has_survived && !has_quorum && jobs.cluster.others_may_decide(None) {
+        return false;
+    }
+    let emptied = {
+        let mut state = jobs.cluster.state();
+        let is_same = |now: &JobRecord| {
+            (now.restarts, now.state, now.moving_to) == (seen.restarts, JobState::Finishing, None)
+        };
+        match state.jobs.get(job).cloned().filter(is_same) {
+            Some(now) if now.checkpoints.emptied_run != run => {
+                state.jobs.change_own(jobs.node.own(), job, |it| it.checkpoints.emptied_run = run)
+            }
+            now => now,
+        }
+    };
+    let needs_majority = has_survived && has_quorum;
+    emptied.is_some_and(|it| !needs_majority || takeover::is_accepted(&jobs.cluster, &it))
+}
+
+/// Whether another node has processes of a job, or does not reply. A dead node has none.
+pub(crate) fn may_run_elsewhere(jobs: &Jobs, job: u32) -> bool {
+    let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
+    let replies = jobs.cluster.call_each(&peers, &HasProcesses { job }, QUERY_TIME);
+    replies.into_iter().any(|(_, reply)| !matches!(reply, Ok(false) | Err(CallError::Down)))
+}
+
+/// Ends a job of this home: replicates its final state and cleans up on all nodes.
+pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<String>) {
+    conclude(jobs, job, state, reason, JobRecord::require_confirmation);
+}
+
+/// Like [`over`], but leaves it to `mark` whether a majority has yet to learn of the end.
+fn conclude(
+    jobs: &Arc<Jobs>,
+    job: u32,
+    state: JobState,
+    reason: Option<String>,
+    mark: impl FnOnce(&mut JobRecord),
+) {
+    let mut first = false;
+    let changed = jobs.cluster.change_job(job, |r| {
+        first = note_end(r, state, |r| kill_all(&cgroup::instances_of(job, r.restarts)));
+        if first && state != JobState::Fenced {
+            mark(r);
+        }
+    });
+    let Some(record) = changed.filter(|_| first) else {
+        return;
+    };
+    let restarts = record.restarts;
+    // Save the state before the init exits, or a restarted daemon would take the job for lost.
+    store::write(&jobs.cluster);
+    held::release_stopped(jobs, &record);
+    forget_logged(jobs, job, restarts);
+    jobs.lost().retain(|(of, _)| *of != job);
+    jobs.cluster.broadcast(ForgetJob { job, restarts });
+    if record.is_unconfirmed() {
+        report::confirm(jobs, job, reason);
+    } else {
+        report::note_event(jobs, &record, reason);
+    }
+}
+
+/// Records the end of a job, and returns `false` if it had already ended. A fenced job is killed
+/// first, because another node may restart it as soon as it sees the new state.
+fn note_end(record: &mut JobRecord, state: JobState, kill: impl FnOnce(&JobRecord)) -> bool {
+    if record.state.is_over() {
+        return false;
+    }
+    if state == JobState::Fenced {
+        if record.is_unconfirmed() {
+            (record.ending.unconfirmed_run, record.status) = (None, None);
+        } else if record.has_exited_for_good() && !record.is_service() {
+            // Its exit has been confirmed, and perhaps reported, since the caller has looked.
+            return false;
+        }
+        kill(record);
+    }
+    record.state = state;
+    true
+}
+
+/// Kills and cleans up the runs of a job up to `upto` on this node; later runs are left alone. No
+/// init of the job can be created meanwhile.
+pub(crate) fn forget(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()> {
+    forget_if(jobs, job, upto, |_| true)
+}
+
+/// Removes the init that was created for an abandoned move of a job's home. Another thread may
+/// already have replaced it with one of the current run, which has a lower number and must stay.
+pub(crate) fn forget_abandoned(jobs: &Arc<Jobs>, init: &InitHandle) {
+    let is_current = |slot: &inits::Slot| slot.get().is_some_and(|it| it.pid == init.pid);
+    if let Err(error) = forget_if(jobs, init.instance.job, init.instance.restarts, is_current) {
+        log::warn!("{error:#}");
+    }
+}
+
+fn forget_if(
+    jobs: &Arc<Jobs>,
+    job: u32,
+    upto: u32,
+    applies: impl FnOnce(&inits::Slot) -> bool,
+) -> anyhow::Result<()> {
+    jobs.inits.with(job, |slot| {
+        if !applies(slot) {
+            return Ok(());
+        }
+        let is_old = slot.get().is_some_and(|init| init.instance.restarts <= upto);
+        if is_old {
+            slot.set(None);
+            // The job may return to this node, and must not be taken for damaged then.
+            jobs.lost().retain(|(of, _)| *of != job);
+            exec::job_killed(jobs, job);
+        }
+        // systemd removes the cgroup of an init that has exited, but not its files.
+        let mut old = inits::present();
+        old.retain(|instance| instance.job == job && instance.restarts <= upto);
+        let is_free = slot.get().is_none();
+        if is_free {
+            jobs.restartables.drop_job(job);
+        }
+        if !is_old && old.is_empty() {
+            return Ok(());
+        }
+        let unregister = || {
+            if let Some(device) = jobs.node.device.as_ref().filter(|_| is_free) {
+                // This fails with `ENOENT` if the module has already seen the init exit.
+                let _ = device.job_del(job);
+            }
+        };
+        if jobs.cluster.job(job).is_some_and(|it| it.is_service()) {
+            kill_all(&old);
+            // Processes that wait for a hung disk must not keep the address from the next run.
+            if !old.iter().all(|it| cgroup::wait_empty(*it, jobs.node.time(QUERY_TIME))) {
+                unregister();
+            }
+        }
+        let is_empty = clear_away(&old, jobs.node.time(ACTION_TIME));
+        unregister();
+        anyhow::ensure!(
+            is_empty,
+            "processes of job {job} on {} were killed but have not exited",
+            jobs.node.name()
+        );
+        Ok(())
+    })
+}
+
+/// Kills instances without waiting for them.
+pub(crate) fn kill_all(instances: &[Instance]) {
+    for instance in instances {
+        // This fails with `ENOENT` if the instance has already ended.
+        let _ = cgroup::kill(*instance);
+    }
+}
+
+/// Kills instances and removes their files. Returns whether their processes exited in time.
+pub(crate) fn clear_away(instances: &[Instance], time: Duration) -> bool {
+    kill_all(instances);
+    let end = Instant::now() + time;
+    let left = |end: Instant| end.saturating_duration_since(Instant::now());
+    let is_empty = instances.iter().all(|instance| cgroup::wait_empty(*instance, left(end)));
+    instances.iter().copied().for_each(inits::forget_files);
+    is_empty
+}
+
+/// Like [`forget`], but logs an error instead of returning it.
+pub(crate) fn forget_logged(jobs: &Arc<Jobs>, job: u32, upto: u32) {
+    if let Err(error) = forget(jobs, job, upto) {
+        log::warn!("{error:#}");
+    }
+}
+
+/// Handles the death of an init, which was killed either with its job or from outside.
+fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
+    let (job, pid, upto) = (init.instance.job, init.pid, init.instance.restarts);
+    let jobs = jobs.clone();
+    tasks::spawn(move || {
+        let was_current = jobs.inits.with(job, |slot| {
+            let is_it = slot.get().is_some_and(|init| init.pid == pid);
+            if is_it {
+                slot.set(None);
+                exec::job_killed(&jobs, job);
+            }
+            is_it
+        });
+        if !was_current {
+            return;
+        }
+        forget_logged(&jobs, job, upto);
+        let Some(record) = jobs.cluster.job(job) else { return };
+        if record.home != jobs.node.own() || record.state.is_over() {
+            return;
+        }
+        if record.is_service() && record.restarts != upto {
+            // Its next run has begun here during the cleanup.
+            return;
+        }
+        if (record.runs_again() || record.is_unconfirmed()) && fence::is_revoked(&jobs, job) {
+            return failure::fence(&jobs, job, fence::REASON);
+        }
+        if record.is_service() {
+            return failure::fence(&jobs, job, "its init was killed");
+        }
+        let killed = SIGNAL_BASE + libc::SIGKILL;
+        jobs.cluster.change_job(job, |r| r.status = r.status.or(Some(killed)));
+        // End the job first, because a client may be slow to read the remaining output.
+        over(&jobs, job, JobState::Ended, Some("its init was killed".into()));
+        if let Some(session) = jobs.sessions.of_job(job) {
+            session.finish(
+                &jobs,
+                killed,
+                Some("the job's init was killed, and all of its processes with it".into()),
+            );
+        }
+    });
+}
+
+/// Signals a job's processes on this node, and returns whether there were any.
+pub(crate) fn signal(jobs: &Jobs, job: u32, signal: i32) -> anyhow::Result<bool> {
+    use crate::init::proto::{InitReply, InitRequest};
+    let Some(init) = jobs.inits.get(job) else {
+        return Ok(false);
+    };
+    match init.call(&InitRequest::Signal { pid: -1, signal }, &[], jobs.node.time(QUERY_TIME))? {
+        InitReply::Failed { errno: libc::ESRCH, .. } => Ok(false),
+        InitReply::Failed { errno, .. } => {
+            anyhow::bail!("{}", nix::errno::Errno::from_raw(errno).desc())
+        }
+        _ => Ok(true),
+    }
+}
+
+/// Marks a killed job that has no processes as ended, so that it is not restarted.
+pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
+    let Some(mut record) = jobs.cluster.job(job) else { return };
+    let status = SIGNAL_BASE + libc::SIGKILL;
+    if record.home == jobs.node.own() && !record.state.is_over() {
+        jobs.cluster.change_job(job, |r| {
+            r.status = r.status.or(Some(status));
+            r.note_kill(jobs.node.own());
+        });
+        over(jobs, job, JobState::Ended, Some("it was killed".into()));
+        // A client is still waiting if the command was about to be restarted. That of a finishing
+        // job is getting the rest of its output, and then the command's own status.
+        let is_waiting = record.state != JobState::Finishing;
+        if let Some(session) = jobs.sessions.of_job(job).filter(|_| is_waiting) {
+            let jobs = jobs.clone();
+            tasks::spawn(move || session.finish(&jobs, status, None));
+        }
+        return;
+    }
+    if record.state == JobState::Ended {
+        // It has ended during the request, and its status may have been reported.
+        report::confirm(jobs, job, None);
+        return;
+    }
+    if record.state != JobState::Lost {
+        record.require_confirmation();
+    }
+    record.note_kill(jobs.node.own());
+    record.state = JobState::Ended;
+    record.status = Some(status);
+    record.revision += 1;
+    record.note_end();
+    jobs.cluster.publish(record);
+    report::confirm(jobs, job, Some("it was killed".into()));
+}
+
+/// The ID of the process in an event of the module.
+pub(crate) fn process(job: u32, pid: i32) -> ProcessId {
+    ProcessId { job, pid: pid.unsigned_abs() }
+}
+
+/// Ends inits that were created while the news of their job's end was in transit.
+pub(crate) fn end_leftovers(jobs: &Arc<Jobs>) {
+    for job in jobs.inits.jobs() {
+        let is_over = jobs.cluster.job(job).is_none_or(|record| record.state.is_over());
+        if let Some(init) = jobs.inits.get(job).filter(|_| is_over) {
+            let jobs = jobs.clone();
+            tasks::spawn(move || forget_logged(&jobs, job, init.instance.restarts));
+        }
+    }
+}
+
+pub(crate) fn finish_jobs(jobs: &Arc<Jobs>) {
+    let finishing: Vec<u32> = {
+        let state = jobs.cluster.state();
+        let ours = state.jobs.all().filter(|r| r.home == jobs.node.own());
+        ours.filter(|r| r.state == JobState::Finishing).map(|r| r.job).collect()
+    };
+    for job in finishing {
+        finish_if_empty(jobs, job);
+    }
+    report::confirm_overdue(jobs);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statuses_as_a_shell_tells_them() {
+        assert_eq!(status_code(0), 0);
+        assert_eq!(status_code(7 << 8), 7);
+        assert_eq!(status_code(9), 137);
+        assert_eq!(status_code(11 | 0x80), 139);
+        assert_eq!(status_code(245 << 8), holon_api::EXIT_NODE_LOST);
+    }
+
+    #[test]
+    fn a_job_is_killed_before_others_may_start_it() {
+        let mut record = crate::cluster::record::tests::record(3, 0);
+        let mut killed = false;
+        let kill = |record: &JobRecord| killed = !record.state.is_over();
+        assert!(note_end(&mut record, JobState::Fenced, kill));
+        assert!(killed && record.state == JobState::Fenced);
+        let again = note_end(&mut record, JobState::Fenced, |_| panic!("it may run elsewhere"));
+        assert!(!again);
+    }
+
+    #[test]
+    fn only_an_unconfirmed_exit_can_be_fenced() {
+        let mut record = crate::cluster::record::tests::record(3, 0);
+        (record.restart, record.state) = (holon_api::request::Restart::Exec, JobState::Finishing);
+        assert!(!note_end(&mut record, JobState::Fenced, |_| ()));
+        record.require_confirmation();
+        assert!(note_end(&mut record, JobState::Fenced, |_| ()) && record.runs_again());
+    }
+
+    #[test]
+    fn a_late_kill_leaves_the_status_alone() {
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        let mut ended = crate::cluster::record::tests::record(3, 0);
+        (ended.state, ended.status) = (JobState::Ended, Some(0));
+        jobs.cluster.state().jobs.merge(ended);
+        killed(&jobs, 3);
+        assert_eq!(jobs.cluster.job(3).and_then(|it| it.status), Some(0));
+    }
+
+    #[test]
+    fn a_killed_job_stays_ended() {
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        let fenced = JobRecord {
+            state: JobState::Fenced,
+            status: Some(245),
+            ..crate::cluster::record::tests::record(3, 0)
+        };
+        jobs.cluster.state().jobs.merge(fenced);
+        killed(&jobs, 3);
+        over(&jobs, 3, JobState::Lost, None);
+        let record = jobs.cluster.job(3).expect("known");
+        assert_eq!((record.state, record.status), (JobState::Ended, Some(137)));
+    }
+}

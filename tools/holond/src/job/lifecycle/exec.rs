@@ -1,0 +1,168 @@
+//! `clusterctl job exec`: starts another command in a job's namespaces on its home.
+
+use super::end;
+use super::start::{self, Started};
+use crate::cluster::record::JobState;
+use crate::host::users::Account;
+use crate::host::{rights, tasks};
+use crate::job::carried::STUB_OWNER;
+use crate::job::stdio::session::{self, Client, Purpose, Session};
+use crate::job::stdio::{self, Stdio};
+use crate::job::Jobs;
+use holon_api::arg::Arg;
+use holon_api::request::RunSpec;
+use holon_api::{ApiError, Code, ProcessId};
+use nix::errno::Errno;
+use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag};
+use nix::sys::stat::fstat;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::HashMap;
+use std::fs::File;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
+
+/// Matches the exits that job inits report with the sessions of these commands.
+#[derive(Default)]
+pub(crate) struct Execs(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    /// The session of each running command.
+    running: HashMap<ProcessId, Arc<Session>>,
+    /// How many commands are being started.
+    starting: usize,
+    /// The exits that were reported meanwhile. One may be that of a command whose PID is not known
+    /// yet.
+    early: HashMap<ProcessId, i32>,
+}
+
+impl Execs {
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.0.lock()
+    }
+
+    /// Whether one of them runs in a job.
+    pub(crate) fn runs_in(&self, job: u32) -> bool {
+        self.table().running.keys().any(|process| process.job == job)
+    }
+
+    /// The command of a session, while it runs.
+    pub(crate) fn process_of(&self, session: u64) -> Option<ProcessId> {
+        self.table().running.iter().find(|(_, it)| it.id == session).map(|(process, _)| *process)
+    }
+}
+
+/// Starts a command in a job whose home is this node.
+pub(crate) fn start(
+    jobs: &Arc<Jobs>,
+    job: u32,
+    (mut spec, account): (RunSpec, Account),
+    client: Client,
+    fds: Vec<OwnedFd>,
+) -> Result<Started, ApiError> {
+    let refuse = |why: String| {
+        ApiError::new(Code::RunFailed, format!("cannot run a command in job {job}"), why)
+    };
+    let runs = |state| matches!(state, JobState::Running | JobState::Finishing);
+    let record = jobs.cluster.job(job).filter(|it| it.home == jobs.node.own() && runs(it.state));
+    let Some((record, init)) = record.zip(jobs.inits.get(job)) else {
+        return Err(refuse(format!("it is not running on {}", jobs.node.name())));
+    };
+    let _starting = init.admission.begin().ok_or_else(|| refuse("it has ended".into()))?;
+    if record.moving_to.is_some() {
+        return Err(refuse("its home is moving".into()).fix("try again"));
+    }
+    if record.account.uid != account.uid {
+        return Err(refuse(format!("the job belongs to {}", record.account.name)));
+    }
+    if let Some(disk) = record.disk_node.map(|slot| jobs.node.config.name(slot)) {
+        if record.is_displaced() {
+            return Err(refuse(format!("it is displaced from {disk}, which has its files"))
+                .fix("try again when it has returned"));
+        }
+        if has_stayed_behind(init.pid, &account, &spec.cwd) {
+            let why = format!("it has not taken {} along from {disk}", spec.cwd.to_lossy());
+            return Err(refuse(why).fix("add --cwd /"));
+        }
+        spec.env.retain(|entry| !names_a_working_directory(entry));
+    }
+    if record.checkpoints.tandem && record.holds_output() {
+        let why = "it runs in tandem, and its clients would get no reply until the command exits";
+        return Err(refuse(why.into())
+            .fix(format!("connect to its address, or use `clusterctl job fetch {job}`")));
+    }
+    if spec.uid.is_some() && !record.limits.is_empty() {
+        // The job's user controls the command, and must not gain root's limits through it.
+        spec.limits.clone_from(&record.limits);
+    }
+    let streams = match spec.terminal.filter(|_| record.is_portable) {
+        Some(size) => stdio::extra_portable_terminal(init.pid, account.uid, size),
+        None => stdio::attended(&spec, account.uid, fds),
+    };
+    let Stdio { command, ours } = streams.map_err(|error| refuse(format!("{error:#}")))?;
+    let session = session::begin(jobs, job, client, ours, Purpose::Exec)
+        .map_err(|error| refuse(format!("cannot set up its standard streams: {error}")))?;
+    start::set_env(jobs, &mut spec, &record);
+
+    jobs.execs.table().starting += 1;
+    let raw = [0, 1, 2].map(|i: usize| command[i].as_raw_fd());
+    let spawned =
+        start::spawn(jobs, &init, &spec, &account, &raw).map(|pid| ProcessId { job, pid });
+    let mut table = jobs.execs.table();
+    table.starting -= 1;
+    match spawned.as_ref().map(|process| (process, table.early.remove(process))) {
+        Ok((_, Some(status))) => finish(jobs, session.clone(), end::status_code(status), None),
+        Ok((process, None)) => drop(table.running.insert(*process, session.clone())),
+        Err(_) => jobs.sessions.discard(session.id),
+    }
+    if table.starting == 0 {
+        table.early.clear();
+    }
+    spawned.map(|process| Started { process, session: session.id })
+}
+
+/// Shells and `tmux` look these directories up when they start, and would wait at a stub.
+fn names_a_working_directory(entry: &Arg) -> bool {
+    ["PWD=", "OLDPWD="].iter().any(|name| entry.as_bytes().starts_with(name.as_bytes()))
+}
+
+/// Whether a job that a drain has carried away lacks a directory. The start of a command would wait
+/// at its stub.
+fn has_stayed_behind(init_pid: i32, account: &Account, directory: &Arg) -> bool {
+    let how = OpenHow::new()
+        .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let Ok(root) = File::open(format!("/proc/{init_pid}/root")) else { return false };
+    let look = || match openat2(&root, directory.as_bytes(), how).and_then(fstat) {
+        Ok(found) => Ok(found.st_uid == STUB_OWNER),
+        Err(errno) => Ok(errno == Errno::ENOENT),
+    };
+    rights::as_user(account, look).unwrap_or(false)
+}
+
+/// Handles the exit of a command that a job's init has started.
+pub(crate) fn exited(jobs: &Arc<Jobs>, process: ProcessId, status: i32) {
+    let mut table = jobs.execs.table();
+    match table.running.remove(&process) {
+        Some(session) => finish(jobs, session, end::status_code(status), None),
+        None if table.starting > 0 => drop(table.early.insert(process, status)),
+        None => {}
+    }
+}
+
+/// Ends the sessions of a job whose init has been killed, and so cannot report their exits.
+pub(super) fn job_killed(jobs: &Arc<Jobs>, job: u32) {
+    jobs.execs.table().running.retain(|process, session| {
+        if process.job == job {
+            let status = end::status_code(libc::SIGKILL);
+            finish(jobs, session.clone(), status, Some("the job was ended".into()));
+        }
+        process.job != job
+    });
+}
+
+/// The client may be slow to read the remaining output, so this uses another thread.
+fn finish(jobs: &Arc<Jobs>, session: Arc<Session>, status: i32, note: Option<String>) {
+    let jobs = jobs.clone();
+    tasks::spawn(move || session.finish(&jobs, status, note));
+}

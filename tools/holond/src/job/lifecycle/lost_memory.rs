@@ -1,0 +1,136 @@
+//! Determines whether a command crashed because a node failure destroyed some of its memory. Such a
+//! command is restarted, unlike one that crashed by itself.
+//!
+//! The node that runs a process learns of the loss, but the job's home sees the exit. So each node
+//! remembers its victims, and the home asks all nodes when a restartable command has crashed.
+
+use super::restart;
+use crate::host::cgroup::Instance;
+use crate::job::requests::HasLostMemory;
+use crate::job::Jobs;
+use crate::rpc::QUERY_TIME;
+use holon_api::ProcessId;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long the module's event about a loss may lag behind the victim's exit.
+const EVENT_TIME: Duration = Duration::from_secs(1);
+
+/// An access to a lost page raises `SIGBUS`. If the page is part of the stack or of a signal
+/// handler, the process gets `SIGSEGV` instead, and a crash handler often ends with `abort`.
+const CRASH_SIGNALS: [i32; 3] = [libc::SIGBUS, libc::SIGSEGV, libc::SIGABRT];
+
+/// Stands for all processes of a job in [`HasLostMemory`]. Release 0.2.0 finds no such victim.
+pub(super) const ANY_PID: u32 = 0;
+
+/// PIDs by the run of their job, since a later run may use the same PIDs again.
+type ByRun = BTreeMap<Instance, BTreeSet<u32>>;
+
+/// The processes on this node that have accessed a lost page.
+#[derive(Default)]
+pub(crate) struct Victims {
+    by_run: Mutex<ByRun>,
+    added: Condvar,
+}
+
+impl Victims {
+    fn by_run(&self) -> MutexGuard<'_, ByRun> {
+        self.by_run.lock()
+    }
+
+    /// Adds a victim, and forgets those of the runs that are no longer on this node.
+    fn add(&self, run: Instance, pid: u32, is_present: impl Fn(Instance) -> bool) {
+        let mut by_run = self.by_run();
+        by_run.retain(|run, _| is_present(*run));
+        by_run.entry(run).or_default().insert(pid);
+        self.added.notify_all();
+    }
+
+    /// Whether a process is a victim, or becomes known as one within `time`.
+    fn contains(&self, run: Instance, pid: u32, time: Duration) -> bool {
+        let is_among = |pids: &BTreeSet<u32>| pid == ANY_PID || pids.contains(&pid);
+        let is_known = |by_run: &ByRun| by_run.get(&run).is_some_and(is_among);
+        let mut by_run = self.by_run();
+        self.added.wait_while_for(&mut by_run, |it| !is_known(it), time);
+        is_known(&by_run)
+    }
+}
+
+fn current_run(jobs: &Jobs, job: u32) -> Option<Instance> {
+    jobs.inits.get(job).map(|init| init.instance)
+}
+
+/// Records the module's report that a process has accessed a lost page.
+pub(crate) fn record(jobs: &Jobs, process: ProcessId) {
+    if let Some(run) = current_run(jobs, process.job) {
+        jobs.memory_victims.add(run, process.pid, |run| current_run(jobs, run.job) == Some(run));
+    }
+}
+
+/// Whether any process of a run has accessed a lost page on this node.
+pub(crate) fn has_victim(jobs: &Jobs, run: Instance) -> bool {
+    jobs.memory_victims.by_run().contains_key(&run)
+}
+
+/// Answers [`HasLostMemory`]. A node that has never run the job does not wait for an event.
+pub(crate) fn is_victim(jobs: &Jobs, process: ProcessId) -> bool {
+    let time = jobs.node.time(EVENT_TIME);
+    current_run(jobs, process.job)
+        .is_some_and(|run| jobs.memory_victims.contains(run, process.pid, time))
+}
+
+fn is_crash(status: i32) -> bool {
+    libc::WIFSIGNALED(status) && CRASH_SIGNALS.contains(&libc::WTERMSIG(status))
+}
+
+/// On the home: whether a command that ended with wait status `status` is restartable, and crashed
+/// after an access to a lost page.
+pub(crate) fn needs_restart(jobs: &Jobs, process: ProcessId, status: i32) -> bool {
+    is_crash(status) && restart::is_wanted(jobs, process.job) && is_victim_anywhere(jobs, process)
+}
+
+/// Asks all nodes. On the job's home, it takes [`EVENT_TIME`] to return `false`.
+pub(super) fn is_victim_anywhere(jobs: &Jobs, process: ProcessId) -> bool {
+    let (nodes, request) = (jobs.cluster.all_up(), HasLostMemory { process });
+    let replies = jobs.cluster.call_each(&nodes, &request, EVENT_TIME + QUERY_TIME);
+    replies.into_iter().any(|(_, reply)| matches!(reply, Ok(true)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST: Instance = Instance { job: 3, restarts: 0 };
+    const SECOND: Instance = Instance { job: 3, restarts: 1 };
+
+    #[test]
+    fn only_a_death_by_a_crash_signal_counts() {
+        const CORE_DUMPED: i32 = 0x80;
+        assert!(is_crash(libc::SIGBUS) && is_crash(libc::SIGSEGV | CORE_DUMPED));
+        assert!(!is_crash(libc::SIGKILL) && !is_crash(libc::SIGTERM));
+        assert!(!is_crash(0) && !is_crash((128 + libc::SIGBUS) << 8));
+    }
+
+    #[test]
+    fn a_victim_belongs_to_one_run_and_is_forgotten_with_it() {
+        let victims = Victims::default();
+        let known = |run| [7, 8].map(|pid| victims.contains(run, pid, Duration::ZERO));
+        victims.add(FIRST, 7, |_| true);
+        assert_eq!([FIRST, SECOND].map(known), [[true, false], [false, false]]);
+        let has_any = |run| victims.contains(run, ANY_PID, Duration::ZERO);
+        assert_eq!([FIRST, SECOND].map(has_any), [true, false]);
+        victims.add(SECOND, 8, |run| run == SECOND);
+        assert_eq!([FIRST, SECOND].map(known), [[false, false], [false, true]]);
+    }
+
+    #[test]
+    fn a_request_waits_for_a_late_event() {
+        let victims = Victims::default();
+        std::thread::scope(|scope| {
+            let request = scope.spawn(|| victims.contains(FIRST, 7, Duration::from_secs(600)));
+            victims.add(FIRST, 7, |_| true);
+            assert!(request.join().expect("no panic"));
+        });
+    }
+}

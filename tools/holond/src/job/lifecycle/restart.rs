@@ -1,0 +1,273 @@
+//! Restarts a job's command at its home, after the command or its memory was lost with another
+//! node. If the home itself fails, [`crate::cluster::failover::takeover`] restarts the job instead.
+
+use super::{end, failure, lost_memory, start};
+use crate::cluster::nodes::peers::FENCE_TIME;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::UpdateJobs;
+use crate::host::tasks;
+use crate::job::address::recovery;
+use crate::job::init_handle::InitHandle;
+use crate::job::requests::{ReportLoss, SignalJob};
+use crate::job::Jobs;
+use crate::rpc::{CallError, QUERY_TIME};
+use holon_api::request::Restart;
+use holon_api::ProcessId;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The signals that end a job on request. `SIGHUP` and `SIGQUIT` often ask for a reload or a dump.
+pub(crate) const STOP_SIGNALS: [i32; 6] =
+    [libc::SIGINT, libc::SIGTERM, libc::SIGKILL, libc::SIGABRT, libc::SIGBUS, libc::SIGSEGV];
+const POLL_TIME: Duration = Duration::from_millis(200);
+
+/// The result of [`attempt`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// The job is not to be restarted, and its record is unchanged.
+    Declined,
+    /// The job has been restarted, or has been ended or fenced in the meantime.
+    Handled,
+    /// The restart has failed or was cancelled, and has left the job in the state `Starting`.
+    Failed,
+}
+
+/// Records a signal for all processes of a job. One of [`STOP_SIGNALS`] prevents its restart.
+pub(crate) fn note_signal(jobs: &Jobs, job: u32, signal: i32) {
+    if let Some(init) = jobs.inits.get(job).filter(|_| STOP_SIGNALS.contains(&signal)) {
+        init.stop_requested.store(true, Ordering::Release);
+    }
+}
+
+/// Handles a client's signal for a command that is not running. An interrupt or a hangup cancels
+/// the restart that the client is waiting for.
+pub(crate) fn signal_without_command(jobs: &Jobs, job: u32, signal: i32) {
+    note_signal(jobs, job, if signal == libc::SIGHUP { libc::SIGTERM } else { signal });
+}
+
+/// Whether a job is restartable, has not ended, and has not been told to end.
+pub(crate) fn is_wanted(jobs: &Jobs, job: u32) -> bool {
+    let is_restartable = |it: JobRecord| it.restart == Restart::Exec && !it.state.is_over();
+    jobs.cluster.job(job).is_some_and(is_restartable)
+        && !jobs.inits.get(job).is_some_and(|init| init.stop_requested.load(Ordering::Acquire))
+}
+
+/// Whether the job is still in the restart that began with `record`. During the waits it can be
+/// ended, or fenced and taken over, even by this node.
+fn is_same_run(jobs: &Jobs, record: &JobRecord) -> bool {
+    let run = |it: &JobRecord| (it.home, it.restarts);
+    let current = jobs.cluster.job(record.job);
+    current.is_some_and(|it| it.state == JobState::Starting && run(&it) == run(record))
+}
+
+/// Whether the restart that began with `record` is to continue.
+pub(crate) fn is_pending(jobs: &Jobs, record: &JobRecord) -> bool {
+    is_same_run(jobs, record) && is_wanted(jobs, record.job)
+}
+
+/// Restarts a job whose command, `pid`, was lost.
+pub(crate) fn attempt(jobs: &Arc<Jobs>, job: u32, pid: u32) -> Outcome {
+    if !is_wanted(jobs, job) {
+        return Outcome::Declined;
+    }
+    let starting = {
+        let mut state = jobs.cluster.state();
+        let is_final = state.jobs.get(job).is_none_or(JobRecord::has_exited_for_good);
+        (!is_final).then(|| state.jobs.run_is_replaced(jobs.node.own(), job, pid)).flatten()
+    };
+    let Some(record) = starting else { return Outcome::Declined };
+    if record.disk_node.is_some() {
+        // A displaced job has no files here to start a program from, so it needs new namespaces.
+        failure::fence(jobs, job, "its command lost memory with another node");
+        return Outcome::Handled;
+    }
+    jobs.cluster.broadcast(UpdateJobs { records: vec![record.clone()] });
+    if !prepare(jobs, &record) {
+        return if is_same_run(jobs, &record) { Outcome::Failed } else { Outcome::Handled };
+    }
+    if !record.checkpoints.is_unused() {
+        // Its files have to be rolled back too, which a takeover does.
+        failure::fence(jobs, job, "a part of it was lost with another node");
+        return Outcome::Handled;
+    }
+    match start::respawn(jobs, &record) {
+        Ok(()) => Outcome::Handled,
+        Err(error) => {
+            log::warn!("cannot restart job {job}: {error}");
+            Outcome::Failed
+        }
+    }
+}
+
+/// Handles the loss of any process or page of a job. One with periodic checkpoints goes back to the
+/// last of them, because the next one would preserve the damage.
+pub(crate) fn on_partial_loss(jobs: &Arc<Jobs>, job: u32) {
+    let record = jobs.cluster.job(job).filter(|it| it.checkpoints.every_ms.is_some());
+    let Some(JobRecord { main_pid, home, .. }) = record else { return };
+    let jobs = jobs.clone();
+    if home != jobs.node.own() {
+        tasks::spawn(move || report_loss(&jobs, job));
+        return;
+    }
+    tasks::spawn(move || match attempt(&jobs, job, main_pid) {
+        Outcome::Failed if is_wanted(&jobs, job) => {
+            failure::fence(&jobs, job, "there is no quorum")
+        }
+        Outcome::Failed => end::killed(&jobs, job),
+        Outcome::Declined | Outcome::Handled => {}
+    });
+}
+
+/// Tells a job's home of a loss that only this node has seen.
+fn report_loss(jobs: &Jobs, job: u32) {
+    let Some(run) = jobs.inits.get(job).map(|init| init.instance.restarts) else { return };
+    let is_current = |it: &JobRecord| it.restarts == run && !it.state.is_over();
+    while let Some(record) = jobs.cluster.job(job).filter(is_current) {
+        match jobs.cluster.call(record.home, &ReportLoss { job, run }, QUERY_TIME) {
+            // Its daemon may be restarting.
+            Err(CallError::TimedOut | CallError::Busy(_)) => {
+                std::thread::sleep(jobs.node.time(POLL_TIME));
+            }
+            // Release 0.2.0 refuses the request, and a home that is down loses the run anyway.
+            _ => return,
+        }
+    }
+}
+
+/// Whether this node has heard that a job with periodic checkpoints has lost a process or a page.
+/// Its command may exit as a consequence, before [`on_partial_loss`] has replaced the run.
+pub(super) fn knows_partial_loss(jobs: &Jobs, job: u32) -> bool {
+    let has_victim = |init: Arc<InitHandle>| lost_memory::has_victim(jobs, init.instance);
+    let has_lost_process = jobs.lost().iter().any(|(of, _)| *of == job);
+    jobs.cluster.job(job).is_some_and(|it| it.checkpoints.every_ms.is_some())
+        && (has_lost_process || jobs.inits.get(job).is_some_and(has_victim))
+}
+
+/// Whether a run that has survived its command, and is empty now, needs [`on_partial_loss`] instead
+/// of an end. The exit of its last process can overtake the module's report of the loss.
+pub(super) fn has_partial_loss(jobs: &Jobs, record: &JobRecord) -> bool {
+    let job = record.job;
+    if !record.survives_command() || record.checkpoints.every_ms.is_none() {
+        return false;
+    }
+    // The wait for a report of lost memory also lets that of a lost process arrive.
+    let has_loss =
+        lost_memory::is_victim_anywhere(jobs, ProcessId { job, pid: lost_memory::ANY_PID })
+            || knows_partial_loss(jobs, job);
+    has_loss && is_wanted(jobs, job)
+}
+
+/// Waits until the old run is over everywhere, and returns whether the command may start.
+fn prepare(jobs: &Jobs, record: &JobRecord) -> bool {
+    if !end_old_run(jobs, record) {
+        return false;
+    }
+    // A node that is only cut off may still run the command. Give it time to notice and kill it.
+    if record.addresses.is_empty() {
+        std::thread::sleep(jobs.node.time(FENCE_TIME));
+    } else if !recovery::claim_for_restart(jobs, record) {
+        return false;
+    }
+    if !jobs.cluster.has_quorum() {
+        log::warn!("no quorum: job {} is not restarted", record.job);
+        return false;
+    }
+    is_pending(jobs, record)
+}
+
+/// Kills the processes that have survived the command, so that they do not run beside their
+/// successors, and waits until no node has any. Returns `false` if the restart is cancelled first.
+///
+/// The wait has no time limit, because a connected node whose daemon does not reply is not fenced
+/// and may still run them.
+fn end_old_run(jobs: &Jobs, record: &JobRecord) -> bool {
+    let job = record.job;
+    let is_empty_here = || jobs.inits.get(job).is_none_or(|init| init.is_empty());
+    let mut is_logged = false;
+    while !is_empty_here() || end::may_run_elsewhere(jobs, job) {
+        if !is_pending(jobs, record) {
+            return false;
+        }
+        if !std::mem::replace(&mut is_logged, true) {
+            log::info!("the restart of job {job} waits for all nodes to end its old processes");
+        }
+        // The signal can miss a process that is moving, so it is repeated, also after an error. It
+        // is sent directly on this node, because a request would count as a `job kill`.
+        let _ = end::signal(jobs, job, libc::SIGKILL);
+        let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
+        jobs.cluster.call_each(&peers, &SignalJob { job, signal: libc::SIGKILL }, QUERY_TIME);
+        std::thread::sleep(jobs.node.time(POLL_TIME));
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+
+    const PID: u32 = 17;
+
+    fn jobs_with(change: impl FnOnce(&mut JobRecord)) -> Arc<Jobs> {
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        let mut record = record(3, 0);
+        (record.restart, record.state, record.main_pid) = (Restart::Exec, JobState::Running, PID);
+        change(&mut record);
+        jobs.cluster.state().jobs.merge(record);
+        jobs
+    }
+
+    fn state(jobs: &Jobs) -> JobState {
+        jobs.cluster.job(3).expect("known").state
+    }
+
+    #[test]
+    fn an_ordinary_job_is_not_restarted() {
+        let jobs = jobs_with(|record| record.restart = Restart::Never);
+        assert_eq!((attempt(&jobs, 3, PID), state(&jobs)), (Outcome::Declined, JobState::Running));
+    }
+
+    #[test]
+    fn a_second_report_of_an_exit_leaves_the_next_run_alone() {
+        for next in [JobState::Starting, JobState::Running] {
+            let jobs = jobs_with(|record| (record.state, record.main_pid) = (next, PID + 1));
+            assert_eq!(attempt(&jobs, 3, PID), Outcome::Declined);
+            end::main_ended(&jobs, 3, PID, 0);
+            assert_eq!(state(&jobs), next);
+        }
+    }
+
+    #[test]
+    fn a_job_whose_home_is_moving_is_not_restarted() {
+        let jobs = jobs_with(|record| record.moving_to = Some(1));
+        assert_eq!((attempt(&jobs, 3, PID), state(&jobs)), (Outcome::Declined, JobState::Running));
+    }
+
+    #[test]
+    fn a_restart_does_not_continue_after_a_takeover() {
+        let jobs = jobs_with(|record| (record.state, record.restarts) = (JobState::Starting, 1));
+        let current = jobs.cluster.job(3).expect("known");
+        assert!(is_pending(&jobs, &current));
+        assert!(!is_pending(&jobs, &JobRecord { restarts: 0, ..current.clone() }));
+        assert!(!is_pending(&jobs, &JobRecord { home: 1, ..current }));
+    }
+
+    #[test]
+    fn a_partial_loss_restarts_a_finishing_job_only_if_it_survives_its_command() {
+        for (run, next) in [(None, JobState::Finishing), (Some(0), JobState::Fenced)] {
+            let jobs = jobs_with(|record| {
+                (record.state, record.disk_node) = (JobState::Finishing, Some(1));
+                record.checkpoints.surviving_run = run;
+            });
+            attempt(&jobs, 3, PID);
+            assert_eq!(state(&jobs), next);
+        }
+    }
+
+    #[test]
+    fn a_displaced_job_is_fenced_for_a_takeover() {
+        let jobs = jobs_with(|record| record.disk_node = Some(1));
+        assert_eq!((attempt(&jobs, 3, PID), state(&jobs)), (Outcome::Handled, JobState::Fenced));
+    }
+}

@@ -1,0 +1,499 @@
+//! Starts a job on its home.
+
+use super::{end, login, logout, periodic, quota, rivals};
+use crate::cluster::nodes::load;
+use crate::cluster::record::carried::Carried;
+use crate::cluster::record::checkpoints::Checkpoints;
+use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::UpdateJobs;
+use crate::cluster::service::Service;
+use crate::cluster::table::{number, store};
+use crate::host::tasks;
+use crate::host::time::now_rfc3339;
+use crate::host::users::Account;
+use crate::init::proto::{InitReply, InitRequest, SpawnSpec, SpawnStep};
+use crate::init::{sandbox, workspace};
+use crate::job::init_handle::InitHandle;
+use crate::job::namespaces::ensure_init;
+use crate::job::requests::BindTrace;
+use crate::job::stdio::session::{self, Client, Purpose};
+use crate::job::stdio::{self, Stdio};
+use crate::job::{address, Jobs};
+use crate::rpc::{ACTION_TIME, QUERY_TIME};
+use anyhow::Result;
+use holon_api::arg::{command_line, Arg};
+use holon_api::cpu_count::{self, Environment};
+use holon_api::request::{Restart, RunSpec};
+use holon_api::rows::EventRow;
+use holon_api::{ApiError, Code, EventKind, ProcessId};
+use nix::errno::Errno;
+use serde::{Deserialize, Serialize};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A job that has just been started.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Started {
+    /// Its first process.
+    pub(crate) process: ProcessId,
+    /// The home's number of the session; 0 if detached.
+    pub(crate) session: u64,
+}
+
+pub(crate) fn cant(why: impl std::fmt::Display) -> ApiError {
+    ApiError::new(Code::RunFailed, "cannot start the job", why)
+}
+
+/// Starts a job whose home is this node.
+pub(crate) fn start(
+    jobs: &Arc<Jobs>,
+    mut spec: RunSpec,
+    account: Account,
+    client: Option<Client>,
+    fds: Vec<OwnedFd>,
+) -> Result<Started, ApiError> {
+    let trace = spec.take_trace();
+    let mut spec = admit(jobs, spec, &account)?;
+    if spec.restart == Restart::Exec && !fds.is_empty() && !jobs.restartables.admits(account.uid) {
+        let why = format!(
+            "the standard streams of too many ended jobs of {} block on close",
+            account.name
+        );
+        return Err(cant(why).fix("check the file systems or sockets behind them, or use --detach"));
+    }
+    let carried = crate::job::carried::choose(jobs, &mut spec, &account)?;
+    with_new_record(jobs, spec, &account, carried, |record, spec| {
+        if let Some(id) = trace {
+            // The trace itself reports a node that does not respond.
+            let request = BindTrace { id, job: record.job, uid: account.uid };
+            jobs.cluster.call_each(&jobs.cluster.all_up(), &request, QUERY_TIME);
+        }
+        start_record(jobs, record, spec, client, fds)
+    })
+}
+
+/// Checks that a user may start such a job here, and adds the options that others imply.
+pub(crate) fn admit(
+    jobs: &Jobs,
+    mut spec: RunSpec,
+    account: &Account,
+) -> Result<RunSpec, ApiError> {
+    crate::job::lent::admit(&mut spec, account)?;
+    jobs.supervisor().admit(&mut spec, account)?;
+    periodic::admit(jobs, &mut spec)?;
+    check(&spec)?;
+    check_not_cordoned(jobs)?;
+    address::check(jobs, &spec, account.uid)?;
+    let new = record(jobs, 0, &spec, account);
+    check_quota(jobs, &new)?;
+    crate::volume::admit(&jobs.cluster, &new)?;
+    Ok(spec)
+}
+
+fn check_quota(jobs: &Jobs, new: &JobRecord) -> Result<(), ApiError> {
+    match quota::problem(jobs.cluster.state().jobs.all(), &new.account, new) {
+        Some(problem) => Err(cant(problem).fix("end some jobs first; see `clusterctl job list`")),
+        None => Ok(()),
+    }
+}
+
+/// Creates the record of a job that was admitted, and ends the job if `begin` fails.
+pub(crate) fn with_new_record<T>(
+    jobs: &Arc<Jobs>,
+    spec: RunSpec,
+    account: &Account,
+    carried: Vec<Carried>,
+    begin: impl FnOnce(&JobRecord, RunSpec) -> Result<T, ApiError>,
+) -> Result<T, ApiError> {
+    if !carried.is_empty() {
+        let new = JobRecord { carried: carried.clone(), ..record(jobs, 0, &spec, account) };
+        check_quota(jobs, &new)?;
+    }
+    let mut record = numbered(jobs, &spec, account)?;
+    let job = record.job;
+    if !carried.is_empty() {
+        record = jobs.cluster.state().jobs.change(job, |it| it.carried = carried).unwrap_or(record);
+    }
+    // Check only now that the record exists, so that a later loss of the quorum fences the job.
+    let result = match spec.restart == Restart::Exec && jobs.cluster.others_may_decide(None) {
+        true => {
+            Err(cant("no quorum: other nodes could restart the job while it is still running here")
+                .fix("see `clusterctl status`, or run it without --restart exec"))
+        }
+        false => check_unique(jobs, &record).and_then(|()| begin(&record, spec)),
+    };
+    if let Err(error) = &result {
+        jobs.cluster.change_job(job, |r| {
+            r.state = JobState::Ended;
+            r.status = Some(i32::from(error.code.status()));
+        });
+        end::forget_logged(jobs, job, record.restarts);
+    }
+    result
+}
+
+pub(super) fn check_not_cordoned(jobs: &Jobs) -> Result<(), ApiError> {
+    let cordoned = jobs.cluster.state().cordons.why(jobs.node.own()).cloned();
+    if let Some(reason) = cordoned {
+        return Err(cant(format!("{} is cordoned: {reason}", jobs.node.name()))
+            .fix("choose another node with --on or --via, or `clusterctl uncordon` this one"));
+    }
+    Ok(())
+}
+
+/// Fails if another job has the name or an address of this new one.
+fn check_unique(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
+    if let Some(why) = rivals::problem(jobs, record) {
+        // The name must still refer to the other job when that has ended too.
+        jobs.cluster.state().jobs.change_own(jobs.node.own(), record.job, |r| r.name = None);
+        return Err(cant(why).fix("end that job, or choose another name or address"));
+    }
+    address::check_unused(jobs, record.job, &record.addresses)
+}
+
+/// Checks what `clusterctl` has checked too, because any user can send a request.
+fn check(spec: &RunSpec) -> Result<(), ApiError> {
+    spec.name.as_deref().map(holon_api::id::job_name).transpose().map_err(cant)?;
+    if spec.portable && !spec.detach {
+        return Err(cant("a portable job must be detached"));
+    }
+    Ok(())
+}
+
+/// The first record of a job with this home.
+pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -> JobRecord {
+    let every_ms = spec.checkpoint_every_ms;
+    let sandbox = spec.may_leave.then(|| sandbox::describe(account)).or(account.sandbox.clone());
+    JobRecord {
+        job,
+        home: jobs.node.own(),
+        account: Account { login_uid: None, sandbox, ..account.clone() },
+        login_uid: account.login_uid,
+        restart: spec.restart,
+        balance: jobs.node.config.balance.applies(spec.balance)
+            && spec.addresses.is_empty()
+            && spec.service.is_none()
+            && every_ms.is_none(),
+        command: command_line(&spec.argv),
+        state: JobState::Starting,
+        main_pid: 0,
+        started: now_rfc3339(),
+        taken_over: None,
+        restarts: 0,
+        revision: 0,
+        status: None,
+        // Without the command, not even an older release can start the job from its beginning.
+        spec: (spec.restart == Restart::Exec && every_ms.is_none()).then(|| Box::new(spec.clone())),
+        checkpoints: Checkpoints {
+            every_ms,
+            hold_output: spec.hold_output,
+            tandem: spec.tandem,
+            may_leave: spec.may_leave,
+            ..Checkpoints::default()
+        },
+        has_log: spec.detach,
+        output_dropped: false,
+        oom_kills: Vec::new(),
+        name: spec.name.clone(),
+        resources: spec.resources,
+        limits: spec.limits.clone(),
+        has_terminal: spec.detach && spec.terminal.is_some(),
+        is_portable: spec.portable,
+        carried: Vec::new(),
+        addresses: spec.addresses.clone(),
+        hostname: None,
+        moves: 0,
+        moved_in_run: 0,
+        ended: None,
+        moving_to: None,
+        takes_files: false,
+        both_fence: false,
+        disk_node: None,
+        workspace: workspace::of(spec),
+        is_login: spec.login && login::is_plain(spec),
+        reset_connections: spec.reset_connections,
+        // Workers start at home, where they would exceed limits that were chosen for fewer.
+        node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
+        service: spec.service.clone().map(Service::new).map(Box::new),
+        failing: None,
+        ending: Default::default(),
+        unknown: Default::default(),
+    }
+}
+
+/// Creates the record of a new job, with an unused job number.
+fn numbered(jobs: &Arc<Jobs>, spec: &RunSpec, account: &Account) -> Result<JobRecord, ApiError> {
+    let end = Instant::now() + jobs.node.time(number::TIME);
+    loop {
+        let job = number::next(&jobs.cluster, end)?;
+        let record = record(jobs, job, spec, account);
+        if jobs.cluster.state().jobs.merge(record.clone()) {
+            return Ok(record);
+        }
+    }
+}
+
+/// Starts (or starts again) a job whose record says that this is its home.
+pub(crate) fn start_record(
+    jobs: &Arc<Jobs>,
+    record: &JobRecord,
+    mut spec: RunSpec,
+    client: Option<Client>,
+    fds: Vec<OwnedFd>,
+) -> Result<Started, ApiError> {
+    let job = record.job;
+    let account = record.command_account();
+    let is_attended = client.is_some();
+    let without_command = Started { process: ProcessId { job, pid: 0 }, session: 0 };
+    if !jobs.supervisor().begin_run(record)? {
+        return Ok(without_command);
+    }
+    logout::protect(jobs, record);
+    let (Stdio { command, ours }, purpose) =
+        streams(jobs, record, &spec, is_attended, fds).map_err(|e| cant(format!("{e:#}")))?;
+    let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
+    crate::volume::attach(&jobs.cluster, record, init.instance, init.pid)
+        .map_err(|e| cant(format!("{e:#}")))?;
+    if record.is_in_maintenance() {
+        note_started(jobs, job, 0);
+        return Ok(without_command);
+    }
+    set_env(jobs, &mut spec, record);
+    let session = purpose
+        .map(|purpose| session::begin(jobs, job, client.unwrap_or(Client::Nobody), ours, purpose))
+        .transpose()
+        .map_err(|e| cant(format!("cannot set up its standard streams: {e}")))?;
+    let raw = [0, 1, 2].map(|i: usize| command[i].as_raw_fd());
+    let spawned = spawn(jobs, &init, &spec, &account, &raw);
+    let pid = match spawned {
+        Ok(pid) => pid,
+        Err(error) => {
+            if let Some(session) = session {
+                jobs.sessions.discard(session.id);
+            }
+            return Err(error);
+        }
+    };
+    if record.restart == Restart::Exec {
+        jobs.restartables.keep(job, account.uid, command);
+    }
+    if !note_started(jobs, job, pid) {
+        return Err(cant("it was ended while it was starting"));
+    }
+    let session = session.filter(|_| is_attended).map_or(0, |session| session.id);
+    Ok(Started { process: ProcessId { job, pid }, session })
+}
+
+/// Records that the command has started. Returns `false` if the job has ended in the meantime.
+pub(crate) fn note_started(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
+    let Some((record, early)) =
+        jobs.cluster.state().jobs.command_started(jobs.node.own(), job, pid)
+    else {
+        return false;
+    };
+    let restored = record.checkpoints.last.as_ref().filter(|_| record.is_restored_run());
+    let restored = restored.map(|last| last.row(&jobs.node.config));
+    let kind = match record.restarts {
+        0 => EventKind::JobStarted,
+        _ if restored.is_some() => EventKind::JobRestored,
+        _ => EventKind::JobRestarted,
+    };
+    // Save the record now, because a restarted daemon kills jobs that it has no record of.
+    store::write(&jobs.cluster);
+    jobs.cluster.broadcast(UpdateJobs { records: vec![record] });
+    jobs.node.note(EventRow {
+        kind: kind.into(),
+        reason: restored.as_ref().map(|it| format!("from checkpoint {}", it.number)),
+        age_ms: restored.map(|it| it.age_ms),
+        job: Some(job),
+        process: Some(ProcessId { job, pid }),
+        to: Some(jobs.node.name().into()),
+        ..EventRow::default()
+    });
+    if let Some(status) = early {
+        let jobs = jobs.clone();
+        tasks::spawn(move || end::main_ended(&jobs, job, pid, status));
+    }
+    true
+}
+
+/// Restarts a job's command in its namespaces at home. It gets its original streams, or a log file
+/// if those were lost in a daemon restart.
+pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError> {
+    let job = record.job;
+    let spec = record.spec.as_deref().ok_or_else(|| cant("its record contains no command"))?;
+    let mut spec = spec.clone();
+    set_env(jobs, &mut spec, record);
+    let init = ensure_init(jobs, record).map_err(|e| cant(format!("{e:#}")))?;
+    if jobs.restartables.streams(job).is_none() {
+        let log = stdio::detached(job, &record.account, true);
+        let log = log.map_err(|e| cant(format!("{e:#}")))?;
+        jobs.restartables.keep(job, record.account.uid, log.command);
+        jobs.cluster.state().jobs.change_own(jobs.node.own(), job, |r| r.has_log = true);
+        spec.terminal = None;
+    }
+    let streams =
+        jobs.restartables.streams(job).ok_or_else(|| cant("it was ended while it was starting"))?;
+    let raw = [0, 1, 2].map(|i: usize| streams[i].as_raw_fd());
+    jobs.cluster.state().jobs.change_own(jobs.node.own(), job, |r| r.restarts += 1);
+    let pid = spawn(jobs, &init, &spec, &record.command_account(), &raw)?;
+    match note_started(jobs, job, pid) {
+        true => Ok(()),
+        false => Err(cant("it was ended while it was starting")),
+    }
+}
+
+/// The streams of a job's first command, and the purpose of the session if they need one.
+fn streams(
+    jobs: &Arc<Jobs>,
+    record: &JobRecord,
+    spec: &RunSpec,
+    has_client: bool,
+    fds: Vec<OwnedFd>,
+) -> Result<(Stdio, Option<Purpose>)> {
+    let JobRecord { job, account, .. } = record;
+    let is_again = record.restarts > 0;
+    Ok(match spec.terminal {
+        _ if has_client => (stdio::attended(spec, account.uid, fds)?, Some(Purpose::Foreground)),
+        Some(size) => {
+            let log = stdio::log(*job, account, is_again)?;
+            let terminal = if record.is_portable {
+                let pty = stdio::portable_terminal(ensure_init(jobs, record)?.pid, account.uid)?;
+                stdio::of_terminal(pty, size)?
+            } else {
+                stdio::terminal(size, account.uid)?
+            };
+            (terminal, Some(Purpose::Detached(log)))
+        }
+        None => (stdio::detached(*job, account, is_again)?, None),
+    })
+}
+
+/// Adds the variables that depend on the job to the environment of one of its commands.
+pub(crate) fn set_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
+    set_account_env(spec, &record.account);
+    set_cluster_env(jobs, spec, record);
+    if let Some(mount) = &record.workspace {
+        workspace::enter(mount, spec);
+    }
+    if record.is_service() {
+        Environment(&mut spec.env).set("HOLON_EPOCH", record.restarts.to_string());
+    }
+}
+
+/// Sets `HOME`, `USER`, `LOGNAME` and `SHELL` for a job that was started with `--uid`.
+fn set_account_env(spec: &mut RunSpec, account: &Account) {
+    if spec.uid.is_none() {
+        return;
+    }
+    let values = [
+        ("HOME=", &account.home),
+        ("USER=", &account.name),
+        ("LOGNAME=", &account.name),
+        ("SHELL=", &account.shell),
+    ];
+    for (name, value) in values {
+        let is_it = |entry: &Arg| entry.as_bytes().starts_with(name.as_bytes());
+        // A service inherits nothing, so its user has chosen this value.
+        if spec.service.is_some() && spec.env.iter().any(is_it) {
+            continue;
+        }
+        spec.env.retain(|entry| !is_it(entry));
+        spec.env.push(Arg::Text(format!("{name}{value}")));
+    }
+}
+
+/// Tells a command of a balanced job how many CPUs the cluster has.
+fn set_cluster_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
+    if !record.balance {
+        return;
+    }
+    let own = load::measure().cpus;
+    let state = jobs.cluster.state();
+    let open =
+        state.up.iter().filter(|slot| !state.cordons.has(**slot) && !state.refuses_guests(**slot));
+    let others: u32 = open.filter_map(|slot| state.loads.get(slot)).map(|it| it.cpus).sum();
+    drop(state);
+    let mut env = Environment(&mut spec.env);
+    env.set(cpu_count::TOTAL, (own + others).to_string());
+    let count = jobs.node.config.balance.cpu_count(own, others);
+    if count > own && !record.node_cpus {
+        env.set_count(count);
+    }
+}
+
+pub(crate) fn spawn(
+    jobs: &Jobs,
+    init: &InitHandle,
+    spec: &RunSpec,
+    account: &Account,
+    streams: &[RawFd],
+) -> Result<u32, ApiError> {
+    let request = InitRequest::Spawn(Box::new(SpawnSpec {
+        run: spec.clone(),
+        uid: account.uid,
+        gid: account.gid,
+        groups: account.groups.clone(),
+        denied: account.denied,
+        login_uid: account.login_uid,
+    }));
+    let reply = init
+        .call(&request, streams, jobs.node.time(ACTION_TIME))
+        .map_err(|error| cant(format!("{error:#}")))?;
+    match reply {
+        InitReply::Done { pid } => Ok(pid.unsigned_abs()),
+        InitReply::Failed { step, errno } => Err(spawn_error(spec, step, Errno::from_raw(errno))),
+        InitReply::Commands { .. }
+        | InitReply::Exited { .. }
+        | InitReply::Signalled { .. }
+        | InitReply::Count { .. } => Err(cant("unexpected reply from the job's init")),
+    }
+}
+
+fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
+    let command = spec.argv.first().map(Arg::to_lossy).unwrap_or_default();
+    let what = format!("cannot run {command}");
+    match step {
+        SpawnStep::Exec | SpawnStep::Directory if errno == Errno::ENOENT && spec.portable => {
+            let (code, why) = match step {
+                SpawnStep::Exec => (Code::RunNotFound, "command not found".into()),
+                _ => (Code::RunFailed, format!("it cannot see {}", spec.cwd.to_lossy())),
+            };
+            if spec.may_leave {
+                let fix = "with --may-leave, a job sees only the directories that it carries, and \
+                           /usr without /usr/local; copy the program to its working directory";
+                return ApiError::new(code, what, why).fix(fix);
+            }
+            if spec.service.is_some() {
+                let fix = "a service sees only its volumes, NFS mounts, /usr, /opt and /etc";
+                return ApiError::new(code, what, why).fix(fix);
+            }
+            ApiError::new(code, what, why).fix(
+                "a portable job sees only its working directory, NFS mounts, /usr, /opt, /etc and \
+                 its own empty /tmp; add directories with --carry, or choose another with --cwd",
+            )
+        }
+        SpawnStep::Exec if errno == Errno::ENOENT => {
+            ApiError::new(Code::RunNotFound, what, "command not found")
+        }
+        SpawnStep::Exec => ApiError::new(Code::RunNotExecutable, what, errno.desc()),
+        SpawnStep::Directory => {
+            let why = format!("directory {}: {}", spec.cwd.to_lossy(), errno.desc());
+            ApiError::new(Code::RunFailed, what, why)
+                .fix("use --cwd to choose a directory that exists on the job's home")
+        }
+        SpawnStep::Fork
+        | SpawnStep::Terminal
+        | SpawnStep::Streams
+        | SpawnStep::Limits
+        | SpawnStep::User
+        | SpawnStep::Allocate
+        | SpawnStep::Signal
+        | SpawnStep::Request => ApiError::new(
+            Code::RunFailed,
+            what,
+            format!("cannot {}: {}", step.action(), errno.desc()),
+        ),
+    }
+}

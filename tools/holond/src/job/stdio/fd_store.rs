@@ -1,0 +1,75 @@
+//! Keeps the terminals of jobs, and the watch on their files, in systemd's file descriptor store
+//! across a daemon restart.
+//!
+//! Closing the master of a terminal hangs it up, so systemd holds a copy. Descriptors that came
+//! from users are never stored, because closing one could block systemd.
+
+use crate::host::sys;
+use parking_lot::Mutex;
+use sd_notify::NotifyState;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::sync::LazyLock;
+
+const PREFIX: &str = "terminal-";
+const WATCH: &str = "writes";
+
+fn name(job: u32) -> String {
+    format!("{PREFIX}{job}")
+}
+
+/// Stores a job's terminal.
+pub(crate) fn keep(job: u32, terminal: BorrowedFd<'_>) {
+    let name = name(job);
+    // Without `FDPOLL=0`, systemd would drop a terminal that has hung up, with its unread output.
+    let state = [NotifyState::FdStore, NotifyState::FdName(&name), NotifyState::Custom("FDPOLL=0")];
+    if let Err(error) = sd_notify::notify_with_fds(&state, &[terminal]) {
+        log::warn!(
+            "job {job}: cannot store its terminal with systemd: {error}; restarting holond will \
+             hang it up"
+        );
+    }
+}
+
+/// Removes a job's terminal from the store.
+pub(crate) fn forget(job: u32) {
+    let name = name(job);
+    let state = [NotifyState::FdStoreRemove, NotifyState::FdName(&name)];
+    if let Err(error) = sd_notify::notify(&state) {
+        log::warn!("job {job}: cannot remove its terminal from systemd's store: {error}");
+    }
+}
+
+/// Stores the fanotify group that records the writes of jobs. Its events queue up during a restart.
+pub(crate) fn keep_watch(group: BorrowedFd<'_>) {
+    let state = [NotifyState::FdStore, NotifyState::FdName(WATCH), NotifyState::Custom("FDPOLL=0")];
+    if let Err(error) = sd_notify::notify_with_fds(&state, &[group]) {
+        log::warn!("cannot store the watch on the files of jobs with systemd: {error}");
+    }
+}
+
+/// Removes that group from the store.
+pub(crate) fn forget_watch() {
+    if let Err(error) = sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(WATCH)])
+    {
+        log::warn!("cannot remove the watch on the files of jobs from systemd's store: {error}");
+    }
+}
+
+/// What systemd has passed to this daemon, and nobody has taken yet.
+static PASSED: LazyLock<Mutex<Vec<(String, OwnedFd)>>> = LazyLock::new(|| {
+    let all = sd_notify::listen_fds_with_names()
+        .inspect_err(|error| log::warn!("cannot recover descriptors from systemd: {error}"));
+    let own = |(fd, name): (_, String)| Some((name, sys::take_fd(fd).ok()?));
+    Mutex::new(all.into_iter().flatten().filter_map(own).collect())
+});
+
+/// Takes the terminals that systemd has passed to this daemon, with their jobs.
+pub(crate) fn take() -> Vec<(u32, OwnedFd)> {
+    let terminal = |(name, fd): (String, _)| Some((name.strip_prefix(PREFIX)?.parse().ok()?, fd));
+    PASSED.lock().extract_if(.., |(name, _)| name != WATCH).filter_map(terminal).collect()
+}
+
+/// Takes the group that [`keep_watch`] has stored.
+pub(crate) fn take_watch() -> Option<OwnedFd> {
+    PASSED.lock().extract_if(.., |(name, _)| name == WATCH).last().map(|(_, fd)| fd)
+}

@@ -1,0 +1,566 @@
+//! Relays the standard streams between a job's command and the client that waits for it.
+//!
+//! ```text
+//! clusterctl ── Unix socket ── daemon ──────────────────────────── job      (job's home is here)
+//! clusterctl ── Unix socket ── daemon ── transport ── home's daemon ── job  (elsewhere)
+//! ```
+//!
+//! Data is sent one chunk at a time, and the next chunk only after the previous one was accepted,
+//! so a slow reader slows the writer instead of filling a buffer.
+
+mod handover;
+#[cfg(test)]
+mod tests;
+
+use super::{fd_store, DaemonEnds};
+use crate::host::{sys, tasks};
+use crate::job::lifecycle::end;
+use crate::job::requests::DeliverOutput;
+use crate::job::{logs, Jobs};
+use handover::InputGate;
+use holon_api::frame::Connection;
+use holon_api::request::{Reply, WindowSize};
+use holon_api::Code;
+use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::fs::File;
+use std::io::{PipeReader, PipeWriter, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{sync_channel, SyncSender};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+const CHUNK_LEN: usize = 32 << 10;
+/// The capacity of the input queue. It needs room for one chunk and the terminal's end of file.
+const PIECES_MAX: usize = 4;
+/// The timeout for delivering a chunk, which takes as long as the client takes to read it. The loss
+/// of the peer ends the wait sooner.
+const PIECE_TIME: Duration = Duration::from_secs(24 * 3600);
+
+/// The receiver of a session's output.
+#[derive(Clone)]
+pub(crate) enum Client {
+    /// A client of this daemon.
+    Local(Arc<Connection>),
+    /// A client of another daemon: its slot, and the session's ID there.
+    Peer(u32, u64),
+    /// No client is attached to the terminal of a detached job.
+    Nobody,
+}
+
+/// Which command a session belongs to.
+pub(crate) enum Purpose {
+    /// The first command of a job that is hung up when its client goes.
+    Foreground,
+    /// The first command of a detached job. Its terminal's output is also written to this log.
+    Detached(File),
+    /// A command of `clusterctl job exec`.
+    Exec,
+}
+
+/// The home node's end of a session.
+pub(crate) struct Session {
+    /// This node's ID of the session.
+    pub(crate) id: u64,
+    /// The job.
+    pub(crate) job: u32,
+    pub(crate) purpose: Purpose,
+    client: Client,
+    input: Mutex<Option<SyncSender<Vec<u8>>>>,
+    gate: InputGate,
+    terminal: Option<OwnedFd>,
+    /// Whether what was typed last ended a line.
+    at_line_start: AtomicBool,
+    pumps: Mutex<Vec<JoinHandle<()>>>,
+    /// Closed when the command has ended: pumps then stop as soon as nothing is left to read.
+    done: Mutex<Option<PipeWriter>>,
+    /// Another session has the terminal: pumps stop at once.
+    is_cut: AtomicBool,
+    /// The output that is on its way to the client.
+    unsent: Mutex<Vec<u8>>,
+    /// Some output of a pipe has not reached the client.
+    has_lost_output: AtomicBool,
+    /// An error in writing to the log, until it is in the job's record.
+    log_error: Mutex<Option<std::io::Error>>,
+}
+
+/// The sessions of jobs on this home, and the local clients of jobs on other homes.
+pub(crate) struct Sessions {
+    next: AtomicU64,
+    homes: Mutex<HashMap<u64, Arc<Session>>>,
+    remotes: Mutex<HashMap<u64, Remote>>,
+    /// The terminals of local jobs whose clients have not reconnected since the daemon started.
+    left: Mutex<HashMap<u32, OwnedFd>>,
+}
+
+/// A local client of a job whose home is another node.
+#[derive(Clone)]
+pub(crate) struct Remote {
+    /// The home's slot.
+    pub(crate) home: u32,
+    /// The home's ID of the session; 0 until the job has started.
+    theirs: u64,
+    /// The job, if the client has reattached to it.
+    job: Option<u32>,
+    /// The client.
+    pub(crate) connection: Arc<Connection>,
+}
+
+/// The number of session IDs that one run of the daemon can use.
+const NUMBERS_MAX: u64 = 1 << 32;
+
+/// Whether a session ID was assigned by the run of a daemon that `life` identifies.
+fn is_of_life(life: u64, number: u64) -> bool {
+    number.wrapping_sub(life) < NUMBERS_MAX
+}
+
+impl Sessions {
+    /// Session IDs start at the daemon's life, so that a peer's late message for an earlier
+    /// daemon's session matches no current one.
+    pub(crate) fn new(life: u64) -> Self {
+        Self {
+            next: AtomicU64::new(life),
+            homes: Mutex::default(),
+            remotes: Mutex::default(),
+            left: Mutex::default(),
+        }
+    }
+
+    fn number(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Registers a client whose job has another home, and returns this node's ID of the session.
+    pub(crate) fn add_remote(&self, home: u32, connection: Arc<Connection>) -> u64 {
+        let id = self.number();
+        self.remotes().insert(id, Remote { home, theirs: 0, job: None, connection });
+        id
+    }
+
+    /// Records the ID that the home has assigned to the session `id`.
+    pub(crate) fn note_theirs(&self, id: u64, theirs: u64) {
+        if let Some(remote) = self.remotes().get_mut(&id) {
+            remote.theirs = theirs;
+        }
+    }
+
+    /// Records to which job the client of the session `id` is reattaching.
+    pub(crate) fn note_job(&self, id: u64, job: u32) {
+        if let Some(remote) = self.remotes().get_mut(&id) {
+            remote.job = Some(job);
+        }
+    }
+
+    /// Looks up a client whose job has another home.
+    pub(crate) fn remote(&self, id: u64) -> Option<Remote> {
+        self.remotes().get(&id).cloned()
+    }
+
+    /// Removes a client whose job has another home.
+    pub(crate) fn remove_remote(&self, id: u64) -> Option<Remote> {
+        self.remotes().remove(&id)
+    }
+
+    /// Sends `reply` to the local clients of a home and drops them, without waiting for them to
+    /// read it. If `life` is given, only sessions of the home's earlier daemons are affected.
+    pub(crate) fn lose_home(&self, home: u32, life: Option<u64>, reply: &Reply) {
+        self.lose_home_with(home, life, |_| reply.clone());
+    }
+
+    /// Like [`Self::lose_home`], with a reply that depends on the client's job, if that is known.
+    pub(crate) fn lose_home_with(
+        &self,
+        home: u32,
+        life: Option<u64>,
+        reply: impl Fn(Option<u32>) -> Reply,
+    ) {
+        let is_kept = |theirs| life.is_some_and(|life| theirs == 0 || is_of_life(life, theirs));
+        let is_lost = |remote: &Remote| remote.home == home && !is_kept(remote.theirs);
+        let lost: Vec<Remote> = {
+            let mut remotes = self.remotes();
+            let ids: Vec<u64> =
+                remotes.iter().filter(|(_, r)| is_lost(r)).map(|(id, _)| *id).collect();
+            ids.iter().filter_map(|id| remotes.remove(id)).collect()
+        };
+        for client in lost {
+            let reply = reply(client.job);
+            tasks::spawn(move || drop(client.connection.send(&reply)));
+        }
+    }
+
+    /// The number of local clients whose jobs have another home.
+    pub(crate) fn count_remotes(&self) -> usize {
+        self.remotes().len()
+    }
+
+    /// Looks up a session of this home.
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<Session>> {
+        self.homes().get(&id).cloned()
+    }
+
+    /// The session of the first command of a job of this home.
+    pub(crate) fn of_job(&self, job: u32) -> Option<Arc<Session>> {
+        self.homes().values().find(|session| session.job == job && !session.is_exec()).cloned()
+    }
+
+    /// Removes a session of this home.
+    pub(crate) fn remove(&self, id: u64) -> Option<Arc<Session>> {
+        let session = self.homes().remove(&id)?;
+        if session.terminal.is_some() && !session.is_exec() {
+            fd_store::forget(session.job);
+        }
+        Some(session)
+    }
+
+    /// Removes the session of a command that could not be started, and ends its threads.
+    pub(crate) fn discard(&self, id: u64) {
+        if let Some(session) = self.remove(id) {
+            session.stop_threads();
+        }
+    }
+
+    /// Keeps a terminal whose client may reconnect.
+    pub(crate) fn leave(&self, job: u32, terminal: OwnedFd) {
+        self.left().insert(job, terminal);
+    }
+
+    /// Takes a terminal whose client has not reconnected.
+    pub(crate) fn take_left(&self, job: u32) -> Option<OwnedFd> {
+        self.left().remove(&job)
+    }
+
+    /// Takes the terminal of a local job for a client that has reconnected, and ends the old
+    /// session.
+    pub(crate) fn take_terminal(
+        &self,
+        jobs: &Arc<Jobs>,
+        job: u32,
+    ) -> Option<std::io::Result<DaemonEnds>> {
+        if let Some(left) = self.take_left(job) {
+            return Some(DaemonEnds::of_terminal(left));
+        }
+        let session = self.of_job(job)?;
+        let terminal = session.terminal.as_ref()?.try_clone();
+        let unsent = {
+            let mut unsent = session.unsent();
+            session.is_cut.store(true, Ordering::Release);
+            std::mem::take(&mut *unsent)
+        };
+        session.stop_threads();
+        if matches!(session.purpose, Purpose::Detached(_)) {
+            let (jobs, session) = (jobs.clone(), session.clone());
+            tasks::spawn(move || {
+                session.emit(&jobs, &SessionOutput::Replaced, &[]);
+            });
+        }
+        // Leave it in systemd's store, because the daemon may exit before the next session starts.
+        self.homes().remove(&session.id);
+        Some(terminal.and_then(DaemonEnds::of_terminal).map(|ours| DaemonEnds { unsent, ..ours }))
+    }
+
+    /// The sessions whose clients are on a peer. If `life` is given, only those that the peer's
+    /// earlier daemons have started.
+    pub(crate) fn of_peer(&self, slot: u32, life: Option<u64>) -> Vec<u64> {
+        let is_back = |number| life.is_some_and(|life| is_of_life(life, number));
+        let is_its = |session: &&Arc<Session>| match session.client {
+            Client::Peer(of, number) => of == slot && !is_back(number),
+            Client::Local(_) | Client::Nobody => false,
+        };
+        self.homes().values().filter(is_its).map(|session| session.id).collect()
+    }
+
+    fn left(&self) -> MutexGuard<'_, HashMap<u32, OwnedFd>> {
+        self.left.lock()
+    }
+
+    fn homes(&self) -> MutexGuard<'_, HashMap<u64, Arc<Session>>> {
+        self.homes.lock()
+    }
+
+    fn remotes(&self) -> MutexGuard<'_, HashMap<u64, Remote>> {
+        self.remotes.lock()
+    }
+}
+
+/// Starts a session and the threads that relay its streams.
+pub(crate) fn begin(
+    jobs: &Arc<Jobs>,
+    job: u32,
+    client: Client,
+    ours: DaemonEnds,
+    purpose: Purpose,
+) -> std::io::Result<Arc<Session>> {
+    let (done_seen, done) = std::io::pipe()?;
+    let terminal = match &ours.input {
+        Some(input) if ours.is_terminal => Some(input.try_clone()?),
+        _ => None,
+    };
+    let session = Arc::new(Session {
+        id: jobs.sessions.number(),
+        job,
+        purpose,
+        client,
+        input: Mutex::default(),
+        gate: InputGate::default(),
+        terminal,
+        at_line_start: AtomicBool::new(true),
+        pumps: Mutex::default(),
+        done: Mutex::new(Some(done)),
+        is_cut: AtomicBool::new(false),
+        unsent: Mutex::new(ours.unsent),
+        has_lost_output: AtomicBool::new(false),
+        log_error: Mutex::default(),
+    });
+    jobs.sessions.homes().insert(session.id, session.clone());
+    if let Some(terminal) = session.terminal.as_ref().filter(|_| !session.is_exec()) {
+        fd_store::keep(job, terminal.as_fd());
+    }
+    if let Some(input) = ours.input {
+        session.start_input(jobs, input);
+    }
+    for (from, output) in
+        [(ours.output, SessionOutput::Stdout), (ours.errors, SessionOutput::Stderr)]
+    {
+        if let Some(from) = from {
+            let (jobs, worker) = (jobs.clone(), session.clone());
+            let done = done_seen.try_clone()?;
+            let pump = std::thread::spawn(move || worker.pump(&jobs, from.into(), &output, &done));
+            session.pumps.lock().push(pump);
+        }
+    }
+    Ok(session)
+}
+
+impl Session {
+    pub(crate) fn is_exec(&self) -> bool {
+        matches!(self.purpose, Purpose::Exec)
+    }
+
+    pub(crate) fn has_client(&self) -> bool {
+        !matches!(self.client, Client::Nobody)
+    }
+
+    /// Lets the threads that relay its streams exit, without waiting for them.
+    fn stop_threads(&self) {
+        self.gate.abandon_if_paused();
+        self.done.lock().take();
+        self.input.lock().take();
+    }
+
+    fn start_input(self: &Arc<Self>, jobs: &Arc<Jobs>, input: OwnedFd) {
+        let (sender, pieces) = sync_channel::<Vec<u8>>(PIECES_MAX);
+        *self.input.lock() = Some(sender);
+        let (jobs, session) = (jobs.clone(), self.clone());
+        tasks::spawn(move || {
+            let mut input = File::from(input);
+            for piece in pieces {
+                let Some(_writing) = session.gate.enter() else { return };
+                // If the command has closed its stdin, the data is discarded.
+                let _ = input.write_all(&piece);
+                session.emit(&jobs, &SessionOutput::StdinTaken, &[]);
+            }
+        });
+    }
+
+    /// Queues input for the command. An empty buffer means end of file.
+    pub(crate) fn input(&self, bytes: Vec<u8>) {
+        let mut input = self.input.lock();
+        if let Some(last) = bytes.last() {
+            self.at_line_start.store(matches!(last, b'\n' | b'\r'), Ordering::Relaxed);
+        }
+        if bytes.is_empty() {
+            if let (Some(sender), Some(_)) = (&*input, &self.terminal) {
+                let at_line_start = self.at_line_start.load(Ordering::Relaxed);
+                let _ = sender.try_send(end_of_file(at_line_start));
+            }
+            *input = None;
+        } else if let Some(Err(error)) = input.as_ref().map(|sender| sender.try_send(bytes)) {
+            // The queue is full only if the client has not waited for `StdinTaken`.
+            log::warn!(
+                "job {}: closing its stdin, because the client ignored flow control: {error}",
+                self.job
+            );
+            *input = None;
+        }
+    }
+
+    /// Applies a new window size to the job's terminal.
+    pub(crate) fn resize(&self, size: WindowSize) {
+        if let Some(terminal) = &self.terminal {
+            let _ = sys::set_window_size(terminal.as_fd(), size.rows, size.columns);
+        }
+    }
+
+    fn pump(&self, jobs: &Arc<Jobs>, mut from: File, output: &SessionOutput, done: &PipeReader) {
+        let before = self.unsent().clone();
+        if !before.is_empty() {
+            if !self.emit(jobs, output, &before) {
+                return;
+            }
+            self.unsent().clear();
+        }
+        let mut buffer = vec![0; CHUNK_LEN];
+        loop {
+            let (readable, ended) = {
+                let mut fds = [
+                    PollFd::new(from.as_fd(), PollFlags::POLLIN),
+                    PollFd::new(done.as_fd(), PollFlags::POLLIN),
+                ];
+                if poll(&mut fds, PollTimeout::NONE) == Err(nix::errno::Errno::EINTR) {
+                    continue;
+                }
+                (fds[0].any().unwrap_or(false), fds[1].any().unwrap_or(false))
+            };
+            match (readable, ended) {
+                (true, _) => {}
+                (false, true) => return,
+                (false, false) => continue,
+            }
+            let got = self.read(&mut from, &mut buffer);
+            let log_error = self.log_error.lock().take();
+            if let Some(error) = log_error {
+                logs::report_unwritten(jobs, self.job, &error);
+            }
+            if got == 0 {
+                return;
+            }
+            if !self.emit(jobs, output, &buffer[..got]) {
+                // The next session delivers the output of a terminal.
+                self.has_lost_output.fetch_or(self.terminal.is_none(), Ordering::Relaxed);
+                return;
+            }
+            self.unsent().clear();
+        }
+    }
+
+    /// Reads output, and returns 0 at its end or once another session has the terminal. Terminal
+    /// output is saved in `unsent`, so that the next session can deliver it if this one cannot.
+    fn read(&self, from: &mut File, buffer: &mut [u8]) -> usize {
+        let mut unsent = self.unsent();
+        if self.is_cut.load(Ordering::Acquire) {
+            return 0;
+        }
+        // A terminal gives `EIO` when no process has its other end open.
+        let got = from.read(buffer).unwrap_or(0);
+        if self.terminal.is_some() {
+            *unsent = buffer[..got].to_vec();
+        }
+        if let Purpose::Detached(log) = &self.purpose {
+            // A full disk must not block the job's terminal.
+            *self.log_error.lock() = (&*log).write_all(&buffer[..got]).err();
+        }
+        got
+    }
+
+    fn unsent(&self) -> MutexGuard<'_, Vec<u8>> {
+        self.unsent.lock()
+    }
+
+    /// Sends a message to the client, and returns `false` if that fails.
+    fn emit(&self, jobs: &Arc<Jobs>, output: &SessionOutput, bytes: &[u8]) -> bool {
+        match &self.client {
+            Client::Nobody => true,
+            Client::Local(connection) => deliver(connection, output, bytes),
+            Client::Peer(slot, session) => {
+                let request = DeliverOutput { session: *session, output: output.clone() };
+                jobs.cluster.call_with_blob(*slot, &request, bytes, PIECE_TIME).is_ok()
+            }
+        }
+    }
+
+    /// Sends the remaining output of a command that has exited, and then its status.
+    pub(crate) fn finish(&self, jobs: &Arc<Jobs>, status: i32, note: Option<String>) {
+        self.drain();
+        let outcome = match self.is_exec() {
+            true => Some((status, None)),
+            false => end::await_outcome(jobs, self.job, status),
+        };
+        let Some((mut status, results)) = outcome else {
+            return self
+                .lose(jobs, "its home lost the quorum before it had recorded the exit".into());
+        };
+        let mut notes = Vec::from_iter(note.into_iter().chain(results));
+        if self.has_lost_output.load(Ordering::Relaxed) {
+            notes.push("some of its output could not be delivered".into());
+            status = if status == 0 { Code::RunFailed.status().into() } else { status };
+        }
+        let note = (!notes.is_empty()).then(|| notes.join("; "));
+        self.end(jobs, &SessionOutput::Exited { status, note, again: false });
+    }
+
+    /// Tells the client why this run of the job was lost, and that it may wait for a restart.
+    pub(crate) fn lose(&self, jobs: &Arc<Jobs>, why: String) {
+        let status = holon_api::EXIT_NODE_LOST;
+        self.end(jobs, &SessionOutput::Exited { status, note: Some(why), again: true });
+    }
+
+    /// Waits until the remaining output has been sent.
+    fn drain(&self) {
+        self.gate.abandon_if_paused();
+        self.done.lock().take();
+        let pumps: Vec<_> = self.pumps.lock().drain(..).collect();
+        for pump in pumps {
+            let _ = pump.join();
+        }
+    }
+
+    fn end(&self, jobs: &Arc<Jobs>, last: &SessionOutput) {
+        self.drain();
+        self.emit(jobs, last, &[]);
+        self.input.lock().take();
+        jobs.sessions.remove(self.id);
+    }
+}
+
+/// The terminal input that signals end of file. In the middle of a line it takes two Ctrl-D,
+/// because the first only flushes the line.
+fn end_of_file(at_line_start: bool) -> Vec<u8> {
+    /// Ctrl-D, the default end-of-file character.
+    const VEOF: u8 = 4;
+    vec![VEOF; if at_line_start { 1 } else { 2 }]
+}
+
+/// Sends a session's output to a client of this daemon.
+pub(crate) fn deliver(connection: &Connection, output: &SessionOutput, bytes: &[u8]) -> bool {
+    let reply = match output {
+        SessionOutput::Stdout => Reply::Stdout,
+        SessionOutput::Stderr => Reply::Stderr,
+        SessionOutput::StdinTaken => Reply::StdinTaken,
+        SessionOutput::Replaced => Reply::Done { note: "another client has attached".into() },
+        SessionOutput::HomeMoved => Reply::HomeMoved,
+        SessionOutput::Exited { status, note, again } => {
+            Reply::Exited { status: *status, note: note.clone(), again: *again }
+        }
+    };
+    connection.send_with(&reply, bytes, &[]).is_ok()
+}
+
+/// A message from the home's end of a session to the client's node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "output", rename_all = "kebab-case")]
+pub(crate) enum SessionOutput {
+    /// The blob was written to stdout.
+    Stdout,
+    /// The blob was written to stderr.
+    Stderr,
+    /// The last bytes for stdin were taken.
+    StdinTaken,
+    /// Another client has the terminal of a detached job now.
+    Replaced,
+    /// The terminal has moved with the job's home.
+    HomeMoved,
+    /// The command ended.
+    Exited {
+        /// Its status, or 128+n.
+        status: i32,
+        /// Why, if Holon ended it.
+        note: Option<String>,
+        /// The run was lost, and the job may be restarted elsewhere.
+        #[serde(default)]
+        again: bool,
+    },
+}

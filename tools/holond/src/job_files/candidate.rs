@@ -1,0 +1,116 @@
+//! A job that is about to be moved or saved, and the files that its processes use.
+
+use super::blocked::{Blocked, Cause};
+use super::links;
+use super::ordinary::objects::bound_sockets;
+use super::ordinary::plan::Plan;
+use crate::cluster::record::JobRecord;
+use crate::host::cgroup;
+use crate::host::mounts::NfsMount;
+use crate::init::portable::below;
+use crate::job::init_handle::InitHandle;
+use crate::kernel::{relocation, Device};
+use std::collections::HashSet;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::{fs, io};
+
+/// A job of this home that is allowed to move.
+pub(crate) struct Candidate {
+    pub(crate) record: JobRecord,
+    pub(crate) init: Arc<InitHandle>,
+    pub(crate) device: Arc<Device>,
+    pub(crate) nfs: Vec<NfsMount>,
+    /// What it takes along, if it is an ordinary job that leaves with its files.
+    pub(crate) plan: Option<Plan>,
+    /// The result of [`Self::links`], once it is frozen for the last time.
+    pub(crate) frozen_links: OnceLock<Vec<PathBuf>>,
+    /// Whether it takes its locks, shared memory and the like along; see [`state`].
+    pub(crate) copies_state: bool,
+    /// The result of [`ports::used_elsewhere`], if its home is to move.
+    pub(crate) remote_sockets: HashSet<u64>,
+    /// The result of [`writers::written_elsewhere`], if it has a plan.
+    pub(crate) written_elsewhere: Vec<PathBuf>,
+    /// The result of [`writers::written_by`], likewise.
+    pub(crate) written: Vec<PathBuf>,
+}
+
+impl Candidate {
+    /// The job's root directory.
+    pub(crate) fn root(&self) -> PathBuf {
+        format!("/proc/{}/root", self.init.pid).into()
+    }
+
+    /// What the module is told about a move of its home.
+    pub(crate) fn cause(&self) -> u32 {
+        relocation::cause(self.copies_state, self.record.reset_connections)
+    }
+
+    /// The links in `/proc` to the files and directories that the job's processes use.
+    pub(crate) fn links(&self) -> Result<Vec<PathBuf>, Blocked> {
+        if let Some(links) = self.frozen_links.get() {
+            return Ok(links.clone());
+        }
+        let pids = cgroup::processes(self.init.instance)
+            .map_err(|error| Blocked::new(Cause::Job, error))?;
+        Ok(links::of_processes(pids.into_iter().filter(|pid| *pid != self.init.pid)))
+    }
+
+    /// The paths of the files that it has open or mapped, or to which it has bound a socket.
+    pub(super) fn used_paths(&self) -> Result<Vec<PathBuf>, Blocked> {
+        let pids = cgroup::processes(self.init.instance)
+            .map_err(|error| Blocked::new(Cause::Job, error))?;
+        let bound = pids.into_iter().filter(|pid| *pid != self.init.pid).flat_map(bound_sockets);
+        Ok(self.links()?.iter().flat_map(fs::read_link).chain(bound).collect())
+    }
+
+    /// Lists the links for the last time. The job stays frozen for as long as they are used.
+    pub(crate) fn freeze_links(&self) -> Result<(), Blocked> {
+        self.links().map(|links| drop(self.frozen_links.set(links)))
+    }
+
+    /// Forgets the NFS mounts in which it has no file open, and returns whether there were any.
+    pub(crate) fn drop_unused_nfs(&mut self) -> Result<bool, Blocked> {
+        let used: Vec<_> = self.links()?.iter().flat_map(fs::read_link).collect();
+        let count = self.nfs.len();
+        self.nfs.retain(|it| used.iter().any(|path| path.starts_with(it.path())));
+        Ok(self.nfs.len() != count)
+    }
+
+    /// Sends this node's modified pages of the job's NFS mounts to their servers. A store through a
+    /// mapping leaves such pages behind without an open file. The module reports the errors of the
+    /// files that are open; those of other files would not reach the job at home either.
+    pub(crate) fn write_back(&self) {
+        for mount in self.nfs.iter().filter(|it| !it.is_read_only()) {
+            match fs::File::open(below(&self.root(), mount.path())) {
+                Ok(top) => drop(nix::unistd::syncfs(top)),
+                // The server may deny root access to the directory.
+                Err(_) => return nix::unistd::sync(),
+            }
+        }
+    }
+}
+
+/// Opens the file behind a link in `/proc` with `O_PATH`, if it has a wanted path. The link is
+/// resolved only once, because its process could make it refer to a FIFO between two steps.
+pub(super) fn pin(link: &Path, is_wanted: impl Fn(&Path) -> bool) -> Option<(PathBuf, fs::File)> {
+    fs::read_link(link).ok().filter(|path| is_wanted(path))?;
+    let file = fs::OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(link).ok()?;
+    let path = fs::read_link(link_to(&file)).ok().filter(|path| is_wanted(path))?;
+    Some((path, file))
+}
+
+/// A path that leads to an open file.
+pub(super) fn link_to(file: &fs::File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+/// Opens a pinned file for reading, if it is a regular one.
+pub(crate) fn open_regular(pinned: &fs::File) -> io::Result<fs::File> {
+    if !pinned.metadata()?.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    fs::OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(link_to(pinned))
+}

@@ -1,0 +1,18 @@
+//! Lets a job that uses its home's disk outlive a reboot of that node, its *disk node*.
+//!
+//! The job's home moves to a node that has [`placeholders`] for the files in use ([`survey`]), and
+//! moves back when the disk node takes work again. That node finds the files again
+//! ([`disk`]), and restores those that the reboot has deleted ([`temporary`]). [`transfer`] has the
+//! requests for both directions. See `docs/internals/homes.md`.
+
+pub(crate) mod disk;
+mod identity;
+pub(crate) mod placeholders;
+mod survey;
+pub(crate) mod temporary;
+mod transfer;
+
+pub(crate) use disk::{persist, require_disk};
+pub(crate) use survey::UsedFile;
+pub(crate) use temporary::Uptime;
+pub(crate) use transfer::{arriving, check, provide_files, register, send_content};

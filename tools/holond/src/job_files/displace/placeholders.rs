@@ -1,0 +1,118 @@
+//! The files that represent those of a displaced job on its temporary home, and the copies of a
+//! portable job's old libraries.
+//!
+//! They are on disk, so that the copies of mapped files can be evicted like the originals. All
+//! directories belong to root, so a user cannot redirect a path that the daemon writes to.
+
+use super::disk::replaced_dir;
+use super::survey::{is_software, UsedFile, ACL_ATTRIBUTE};
+use crate::cluster::record::{log_path, JobRecord};
+use crate::init::portable::below;
+use crate::job_files::candidate::open_regular;
+use crate::job_files::digest::Cache;
+use crate::job_files::JobFiles;
+use anyhow::{ensure, Context, Result};
+use ckpt::object::fs::COPIES_DIR;
+use nix::sys::stat::{mknod, Mode, SFlag};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io;
+use std::os::unix::fs::{chown, DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+/// The directory, in the daemon's own, that has these files for each job.
+pub(crate) const DIR: &str = "placeholders";
+
+fn root(it: &JobFiles, job: u32) -> PathBuf {
+    it.node.state_dir.join(DIR).join(job.to_string())
+}
+
+/// Creates an empty root directory for a job, in place of that of an earlier visit.
+pub(crate) fn create_root(it: &JobFiles, job: u32) -> Result<PathBuf> {
+    let (root, _no_sweep) = (root(it, job), it.sweeping.lock());
+    let create = || {
+        if root.exists() {
+            fs::remove_dir_all(&root)?;
+        }
+        fs::create_dir_all(&root)
+    };
+    create().with_context(|| format!("cannot create {}", root.display()))?;
+    Ok(root)
+}
+
+/// Where the daemon finds the file that a job has under `path`.
+pub(crate) fn place(it: &JobFiles, job: u32, path: &Path) -> Result<PathBuf> {
+    ensure!(path.components().all(|part| part != Component::ParentDir), "invalid path");
+    let is_returning = |record: JobRecord| record.disk_node == Some(it.node.own());
+    if it.cluster.job(job).is_some_and(is_returning) {
+        ensure!(path.starts_with(replaced_dir(job)), "invalid path");
+        let copies = below(&replaced_dir(job), COPIES_DIR);
+        DirBuilder::new().recursive(true).mode(0o711).create(copies)?;
+        return Ok(path.into());
+    }
+    Ok(if path == log_path(job) { path.into() } else { below(&root(it, job), path) })
+}
+
+/// Creates a file at `place` that the job can open as it has opened the original.
+pub(crate) fn create(place: &Path, file: &UsedFile) -> Result<()> {
+    if file.kind() == libc::S_IFDIR {
+        return Ok(fs::create_dir_all(place)?);
+    }
+    match fs::symlink_metadata(place) {
+        Ok(data)
+            if (data.mode() & !libc::S_ISVTX, (data.uid(), data.gid()))
+                == (file.mode, file.owner) =>
+        {
+            return Ok(());
+        }
+        Ok(data) => ensure!(data.mode() & libc::S_IFMT == file.kind(), "its type has changed"),
+        Err(_) => {
+            place.parent().map(fs::create_dir_all).transpose()?;
+            let kind = if file.kind() == libc::S_IFIFO { SFlag::S_IFIFO } else { SFlag::S_IFREG };
+            mknod(place, kind, Mode::empty(), 0)?;
+        }
+    }
+    chown(place, Some(file.owner.0), Some(file.owner.1))?;
+    file.acl.iter().try_for_each(|acl| xattr::set(place, ACL_ATTRIBUTE, acl))?;
+    Ok(fs::set_permissions(place, Permissions::from_mode(file.mode & 0o777))?)
+}
+
+/// Gives the file at `place` its content if this node has the same software. Returns false, and
+/// leaves it empty, if the content has to be sent.
+pub(crate) fn fill(place: &Path, file: &UsedFile, digests: &Cache) -> Result<bool> {
+    let Some((len, hash)) = file.content else { return Ok(true) };
+    let is_complete = || digests.of_path(Path::new("/"), place).map(|found| found.hash == hash);
+    if is_complete()? {
+        return Ok(true);
+    }
+    check_space(place, len)?;
+    let own = || {
+        let pinned = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(file.path());
+        let own = open_regular(&pinned.ok()?).ok()?;
+        let is_same =
+            own.metadata().ok()?.len() == len && digests.of(&own, place).ok()?.hash == hash;
+        is_same.then_some(own)
+    };
+    if let Some(mut own) = is_software(file.path()).then(own).flatten() {
+        io::copy(&mut own, &mut File::create(place)?)?;
+        if is_complete()? {
+            return Ok(true);
+        }
+    }
+    File::create(place)?;
+    Ok(false)
+}
+
+/// Checks that `len` bytes fit at a path, without the blocks that are reserved for root, and with
+/// some room left for the job table.
+pub(crate) fn check_space(path: &Path, len: u64) -> Result<()> {
+    const RESERVE: u64 = 64 << 20;
+    let disk = path.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok());
+    let free = disk.map_or(0, |it| it.blocks_available() * it.fragment_size());
+    ensure!(
+        len <= free.saturating_sub(RESERVE),
+        "no space for {} MiB at {}",
+        len.div_ceil(1 << 20),
+        path.display()
+    );
+    Ok(())
+}

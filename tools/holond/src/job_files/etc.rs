@@ -1,0 +1,152 @@
+//! The `/etc` that a job sees after a move. A service sees that of its new home, so that a reload
+//! finds the present configuration. Any other job gets a copy of the old one.
+//!
+//! Jobs that arrive with the same `/etc` share that copy. The first of them gets it in a tmpfs of
+//! its own, and the others mount that tmpfs too. It is mounted nowhere outside these jobs, so it
+//! goes away with the last one. Its files have their original owners and modes, and thus show each
+//! user what the original did.
+
+use super::blocked::{Blocked, Cause};
+use super::candidate::Candidate;
+use super::copy::walk::Tree;
+use crate::host::sys;
+use crate::init::portable::{below, CONFIGURATION, MOUNT_TABLE};
+use crate::job::init_handle::InitHandle;
+use crate::job::Jobs;
+use anyhow::{anyhow, Context, Result};
+use nix::sched::{setns, unshare, CloneFlags};
+use parking_lot::Mutex;
+use rustix::fs::CWD;
+use rustix::mount::{self, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+use std::fs;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+const CLONE: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC);
+
+/// Identifies a state of the `/etc` that a job sees.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Version {
+    home: u32,
+    inodes: [u64; 2],
+}
+
+impl Version {
+    /// `None` if a change may be in progress.
+    pub(crate) fn of(job: &Candidate) -> Result<Option<Self>, Blocked> {
+        let hash = Tree::of_store(&job.root(), &CONFIGURATION)
+            .and_then(|trees| trees.first().map_or(Ok(None), Tree::version))
+            .context("cannot copy its files")
+            .map_err(|error| Blocked::new(Cause::Job, error))?;
+        Ok(hash.map(|it| Self { home: job.record.home, inodes: [(it >> 64) as u64, it as u64] }))
+    }
+}
+
+/// Whether one of the moves in progress has sent a version to a node. It is locked during the copy.
+type IsSent = Mutex<bool>;
+
+/// The copies that this node is sending, and those that it has received.
+#[derive(Default)]
+pub(crate) struct Shared {
+    sent: Mutex<HashMap<(u32, Version), Weak<IsSent>>>,
+    users: Mutex<Vec<(Version, Weak<InitHandle>)>>,
+}
+
+impl Shared {
+    /// The flag that the moves with this target and version have in common.
+    pub(crate) fn is_sent(&self, to: u32, version: Version) -> Arc<IsSent> {
+        let mut all = self.sent.lock();
+        all.retain(|_, flag| flag.strong_count() > 0);
+        let flag = all.get(&(to, version)).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert((to, version), Arc::downgrade(&flag));
+        flag
+    }
+
+    /// Notes that a job has a complete copy.
+    pub(crate) fn add_user(&self, version: Version, init: Weak<InitHandle>) {
+        let mut users = self.users.lock();
+        users.retain(|(_, init)| init.strong_count() > 0);
+        users.push((version, init));
+    }
+
+    /// A detached mount of a copy, if a job on this node still has one.
+    pub(crate) fn mount(&self, version: Version) -> Option<OwnedFd> {
+        let users = self.users.lock().clone();
+        let mut inits = users.iter().filter(|it| it.0 == version).filter_map(|it| it.1.upgrade());
+        inits.find_map(|init| {
+            let note = |error: &anyhow::Error| {
+                log::info!("cannot share the /etc of job {}: {error:#}", init.instance.job);
+            };
+            // The kernel clones only mounts of the caller's namespace.
+            let clone = || Ok(mount::open_tree(CWD, CONFIGURATION.path, CLONE)?);
+            in_namespace_of(init.pidfd(), clone).inspect_err(note).ok()
+        })
+    }
+}
+
+/// Gives this node's `/etc` to the services that release 0.2.0 has moved here with a copy.
+pub(crate) fn replace_copies(jobs: &Jobs) {
+    let mut ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    ours.retain(|it| it.is_service() && it.account.sandbox.is_none());
+    for init in ours.iter().filter_map(|it| jobs.inits.get(it.job)) {
+        if let Err(error) = replace_copy(init.pid, init.pidfd()) {
+            log::warn!("job {} keeps its copy of /etc: {error:#}", init.instance.job);
+        }
+    }
+}
+
+/// The copy stays mounted underneath, so that the files which are open there keep their paths.
+fn replace_copy(pid: i32, init: BorrowedFd<'_>) -> Result<()> {
+    let process = PathBuf::from(format!("/proc/{pid}"));
+    let root = process.join("root");
+    if !below(&root, CONFIGURATION.path).join("etc").exists() {
+        return Ok(());
+    }
+    let etc = mount::open_tree(CWD, "/etc", CLONE | OpenTreeFlags::AT_RECURSIVE)?;
+    sys::make_read_only(Path::new(&format!("/proc/self/fd/{}", etc.as_raw_fd())), true)?;
+    in_namespace_of(init, || {
+        mount::move_mount(&etc, "", CWD, "/etc", MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+        Ok(mount::mount_change(
+            "/etc",
+            MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
+        )?)
+    })?;
+    // A move would take the new mount for one that the job has made.
+    fs::write(below(&root, MOUNT_TABLE), fs::read(process.join("mountinfo"))?)?;
+    in_namespace_of(init, || Ok(mount::unmount(CONFIGURATION.path, UnmountFlags::DETACH)?))
+}
+
+/// Does `work` on a thread that has entered the mount namespace of an init.
+fn in_namespace_of<T: Send>(
+    init: BorrowedFd<'_>,
+    work: impl FnOnce() -> Result<T> + Send,
+) -> Result<T> {
+    let enter = || {
+        unshare(CloneFlags::CLONE_FS)?;
+        setns(init, CloneFlags::CLONE_NEWNS)?;
+        work()
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, enter)?;
+        thread.join().map_err(|_| anyhow!("a thread has panicked"))?
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_overlapping_moves_rely_on_an_earlier_copy() {
+        let (shared, version) = (Shared::default(), Version { home: 0, inodes: [1, 2] });
+        let first = shared.is_sent(1, version);
+        *first.lock() = true;
+        assert!(*shared.is_sent(1, version).lock());
+        assert!(!*shared.is_sent(2, version).lock());
+        drop(first);
+        assert!(!*shared.is_sent(1, version).lock());
+    }
+}

@@ -1,0 +1,113 @@
+//! Lists the links in `/proc` to the files and directories that processes use.
+
+use super::blocked::{Blocked, Cause};
+use super::candidate::Candidate;
+use std::collections::HashSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The links of a frozen job that lead into originals, and their targets.
+///
+/// Its images name these files by path, and other programs go on using the directories. If one of
+/// them removes, renames or replaces such a file before it is read, the copy lacks it or has
+/// another file in its place.
+pub(crate) struct SharedNames(Vec<(PathBuf, PathBuf)>);
+
+impl SharedNames {
+    pub(crate) fn of(job: &Candidate) -> Result<Self, Blocked> {
+        let originals = job.record.carried.iter().filter(|it| it.copy_on.is_none());
+        let planned = job.plan.iter().flat_map(|it| &it.directories).map(PathBuf::as_path);
+        let tops: Vec<&Path> = originals.map(|it| it.path()).chain(planned).collect();
+        Ok(Self::below(&tops, if tops.is_empty() { Vec::new() } else { job.links()? }))
+    }
+
+    fn below(tops: &[&Path], links: Vec<PathBuf>) -> Self {
+        let all = links.into_iter().filter_map(|it| fs::read_link(&it).ok().map(|path| (it, path)));
+        Self(all.filter(|(_, path)| tops.iter().any(|top| path.starts_with(top))).collect())
+    }
+
+    /// Fails if one of the files has lost its name since.
+    pub(crate) fn check(&self) -> Result<(), Blocked> {
+        let is_lost = |link: &Path, path: &Path| fs::read_link(link).is_ok_and(|now| now != path);
+        let Some((_, path)) = self.0.iter().find(|(link, path)| is_lost(link, path)) else {
+            return Ok(());
+        };
+        let why = format!("it uses {}, which another program has moved or removed", path.display());
+        Err(Blocked::new(Cause::Change, why).fix("try again"))
+    }
+}
+
+/// A named file that has private mappings appears for only one of them. Each library has about five
+/// in every process, and several steps follow all links while the job is frozen.
+pub(crate) fn of_processes(pids: impl Iterator<Item = i32>) -> Vec<PathBuf> {
+    let (mut links, mut mapped) = (Vec::new(), HashSet::new());
+    for pid in pids {
+        let path = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
+        let maps = fs::read(path("maps")).unwrap_or_default();
+        let names = maps.split(|byte| *byte == b'\n').filter_map(|it| link_name(it, &mut mapped));
+        links.extend(names.map(|name| path(&name)));
+        links.extend(fs::read_dir(path("fd")).into_iter().flatten().flatten().map(|it| it.path()));
+        links.extend(["exe", "cwd"].map(path));
+    }
+    links
+}
+
+/// The link for a line of `maps`, unless it has no file or repeats one in `mapped`.
+fn link_name(line: &[u8], mapped: &mut HashSet<Vec<u8>>) -> Option<String> {
+    let mut fields = line.splitn(4, |byte| *byte == b' ');
+    // The last field has the device, the inode number and the path.
+    let (range, permissions, file) = (fields.next()?, fields.next()?, fields.nth(1)?);
+    let is_plain = permissions.ends_with(b"p") && !file.ends_with(ckpt::object::fs::DELETED_SUFFIX);
+    if file.starts_with(b"00:00 ") || is_plain && !mapped.insert(file.to_vec()) {
+        return None;
+    }
+    let (start, end) = std::str::from_utf8(range).ok()?.split_once('-')?;
+    // `map_files` accepts no leading zeros.
+    let [start, end] = [start, end].map(|it| u64::from_str_radix(it, 16).ok());
+    Some(format!("map_files/{:x}-{:x}", start?, end?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::fd::AsRawFd;
+
+    #[test]
+    fn an_open_file_that_loses_its_name_is_noticed() -> std::io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let top = directory.path().canonicalize()?;
+        let (used, other) = (top.join("used"), top.join("other"));
+        for change in ["removed", "renamed", "replaced"] {
+            fs::write(&used, "used")?;
+            let file = fs::File::open(&used)?;
+            let link = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+            let names = || SharedNames::below(&[top.as_path()], vec![link.clone()]);
+            let before = names();
+            fs::write(&other, "other")?;
+            assert!(before.check().is_ok());
+            match change {
+                "removed" => fs::remove_file(&used)?,
+                "renamed" => fs::rename(&used, &other)?,
+                _ => fs::rename(&other, &used)?,
+            }
+            assert!(before.check().is_err_and(|it| it.cause == Cause::Change), "{change}");
+            assert!(names().check().is_ok(), "the next attempt, after it was {change}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn only_repeated_private_mappings_of_a_named_file_are_left_out() {
+        let maps = [
+            "00400000-00401000 r--p 00000000 fe:01 7    /usr/bin/a b",
+            "00401000-00402000 r-xp 00001000 fe:01 7    /usr/bin/a b",
+            "00402000-00403000 rw-s 00000000 fe:01 7    /usr/bin/a b",
+            "00403000-00404000 rw-p 00000000 00:00 0    [heap]",
+            "00404000-00405000 rw-s 00000000 00:01 0    /SYSV00000000 (deleted)",
+        ];
+        let mut mapped = HashSet::new();
+        let names = maps.iter().filter_map(|line| link_name(line.as_bytes(), &mut mapped));
+        let ranges = ["400000-401000", "402000-403000", "404000-405000"];
+        assert_eq!(Vec::from_iter(names), ranges.map(|it| format!("map_files/{it}")));
+    }
+}

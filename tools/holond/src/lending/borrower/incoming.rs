@@ -1,0 +1,62 @@
+//! A checkpoint file that a lender is sending. It can only be appended to, so the lender cannot
+//! change a checkpoint after it has been checked.
+
+use crate::checkpoint::replicas::disk::{self, Output};
+use crate::checkpoint::replicas::share::Bounded;
+use crate::checkpoint_file::{Reader, Sink};
+use crate::cluster::record::checkpoints::FileId;
+use crate::cluster::record::JobRecord;
+use crate::cluster::Cluster;
+use anyhow::{ensure, Result};
+use std::fs::File;
+use std::sync::Arc;
+
+/// Creates the file for a job's next checkpoint, within its user's share of the disk.
+pub(super) fn create(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<(FileId, Bounded)> {
+    let nonce = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
+    let file = FileId { run: job.restarts, first: job.checkpoints.number() + 1, nonce };
+    let output = Output::open(&cluster.node, job.job, file, 0)?;
+    Ok((file, Bounded { cluster: cluster.clone(), job: job.job, output }))
+}
+
+/// Removes a file that no record has named. The sweep removes the others in due course.
+pub(super) fn discard(cluster: &Cluster, job: u32, file: FileId) {
+    let last = cluster.job(job).and_then(|it| it.checkpoints.last);
+    if last.is_none_or(|last| last.file < file) {
+        disk::cut(&cluster.node, job, file, 0);
+    }
+}
+
+pub(super) struct Incoming {
+    pub(super) file: FileId,
+    sink: Bounded,
+    len: u64,
+}
+
+impl Incoming {
+    pub(super) fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Self> {
+        create(cluster, job).map(|(file, sink)| Self { file, sink, len: 0 })
+    }
+
+    pub(super) fn append(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
+        ensure!(offset == self.len, "the file continues at byte {}, not at {offset}", self.len);
+        self.sink.write_at(offset, bytes)?;
+        self.len += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Syncs and verifies the checkpoint with which it ends.
+    pub(super) fn open(&mut self) -> Result<Reader> {
+        self.sink.sync()?;
+        let file = File::open(disk::path(&self.sink.cluster.node, self.sink.job, self.file))?;
+        // The next write would replace what a failed one has left.
+        ensure!(file.metadata()?.len() == self.len, "a write to it has failed");
+        Reader::open(file, None, &|_, _| {})
+    }
+}
+
+impl Drop for Incoming {
+    fn drop(&mut self) {
+        discard(&self.sink.cluster, self.sink.job, self.file);
+    }
+}

@@ -1,8 +1,0 @@
-//! Runs the jobs of another cluster for `clusterctl lend`. See `docs/internals/lenders.md`.
-
-mod hosted;
-mod serve;
-mod tenant;
-
-pub(crate) use serve::serve;
-pub(crate) use tenant::{remove_abandoned, Tenants};
