@@ -156,16 +156,6 @@ fn elsewhere(
     spec: RunSpec,
     account: Account,
 ) -> Result<(), ApiError> {
-    // An older home would ignore these options.
-    if spec.may_leave || spec.tandem || spec.hold_output || spec.checkpoint_every_ms.is_some() {
-        crate::cluster::nodes::load::refresh_loads(&jobs.cluster);
-        if let Some(slot) = crate::job::lifecycle::periodic::older_node(jobs) {
-            let name = jobs.node.config.name(slot);
-            let why = format!("{name} runs an older release, which cannot restore checkpoints");
-            let error = ApiError::new(Code::RunFailed, "cannot start the job", why);
-            return Err(error.fix(format!("upgrade {name}")));
-        }
-    }
     let (detach, wants_balance) = (spec.detach, spec.balance == Some(true));
     let ours = if detach { 0 } else { jobs.sessions.add_remote(home, connection.clone()) };
     let request = StartJob { spec, account, session: ours };

@@ -21,8 +21,7 @@ pub(crate) struct BalancerReply(#[serde(with = "wire::ReplyDef")] pub(crate) bal
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ForcedHome {
     pub(crate) process: ProcessId,
-    /// It is pinned to the sender. Version 8 neither sends nor reads this.
-    #[serde(default)]
+    /// It is pinned to the sender.
     pub(crate) is_pinned: bool,
 }
 request!(ForcedHome => ());

@@ -19,7 +19,7 @@ use crate::cluster::table::store;
 use crate::host::users::Account;
 use crate::init::proto::{Arrival, Portable, View};
 use crate::job::init_handle::InitHandle;
-use crate::job::lifecycle::{adopt, end, logout, periodic, start};
+use crate::job::lifecycle::{adopt, end, logout, start};
 use crate::job::{inits, namespaces, stdio};
 use crate::job_files::{Audience, Progress};
 use crate::kernel::Device;
@@ -66,11 +66,8 @@ pub(crate) fn as_new_job(
         return Ok(None);
     }
     let started = start::with_new_record(&it.jobs, spec, &account, Vec::new(), |record, _| {
-        // The previous release asks for a job's own clocks only if its home has moved.
-        let moves = u32::from(periodic::older_node(&it.jobs).is_some());
         let record = it.cluster.change_job(record.job, |record| {
             record.command.clone_from(&saved.job.command);
-            (record.restarts, record.moves, record.moved_in_run) = (moves, moves, moves);
         });
         run(it, saved, &record.context(ENDED).map_err(refused)?, progress)
     });

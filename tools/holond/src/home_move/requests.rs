@@ -116,7 +116,7 @@ pub(super) struct PrepareHome {
     #[serde(default)]
     pub(crate) etc: Option<etc::Version>,
 }
-// The reply repeats `etc` if that needs no copy. Version 8 sends and expects `null`.
+// The reply repeats `etc` if that needs no copy.
 request!(PrepareHome => Option<etc::Version>);
 
 /// A batch of the copy of a job's files. The data of its writes is in the blob.

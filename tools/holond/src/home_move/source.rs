@@ -268,7 +268,6 @@ impl Attempt<'_> {
         let (cluster, before) = (&self.it.cluster, &self.job.record);
         let is_same = |it: &JobRecord| (it.restarts, it.state) == (before.restarts, before.state);
         let both_fence = before.runs_again()
-            && periodic::fences_arrivals(&self.it.jobs, self.to)
             && (!before.survives_command() || periodic::all_know_survivors(&self.it.jobs));
         let mark = |record: &mut JobRecord| {
             if is_same(record) {

@@ -84,7 +84,6 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
         let onward = surrogates(&known.unwrap_or_default(), job).into_values().collect();
         Ok(Description { processes: describe(jobs, job), onward })
     });
-    signals::register(jobs);
 }
 
 /// Has every connected node asked once about the jobs that this daemon has taken over. No surrogate

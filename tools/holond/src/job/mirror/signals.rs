@@ -2,13 +2,10 @@
 
 use crate::host::tasks;
 use crate::init::proto::Received;
-use crate::job::{inventory, Jobs};
-use crate::rpc::request;
-use holon_api::ProcessId;
+use crate::job::Jobs;
 use holon_uapi::proc::Kill;
 use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,33 +16,6 @@ const SIGNALS_MAX: usize = 4096;
 const ATTEMPTS: u32 = 4;
 /// The time between two attempts, at timescale 1.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// Asks whether a process runs on the receiver. Only homes of cluster version 8 send this.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct HasProcess {
-    process: ProcessId,
-}
-request!(HasProcess => bool);
-
-/// Signals a process, and replies whether it exists. Only homes of cluster version 8 send this.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct SignalProcess {
-    process: ProcessId,
-    signal: u32,
-}
-request!(SignalProcess => bool);
-
-/// Adds the handlers of this file.
-pub(super) fn register(jobs: &Arc<Jobs>) {
-    let handlers = &jobs.cluster.handlers;
-    handlers.add(jobs, |jobs, HasProcess { process }, _| {
-        Ok(inventory::numbered_rows(jobs).values().any(|row| row.id == process))
-    });
-    handlers.add(jobs, |jobs, SignalProcess { process: ProcessId { job, pid }, signal }, _| {
-        let kill = Kill { job, pid, signal, slot: jobs.node.own(), ..Kill::default() };
-        Ok(jobs.node.device.as_ref().is_some_and(|it| it.kill(kill) != Err(Errno::ESRCH)))
-    });
-}
 
 /// Forwards a signal that a proxy has received. This does not wait for other nodes.
 pub(in crate::job) fn forward(jobs: &Jobs, job: u32, received: Received) {

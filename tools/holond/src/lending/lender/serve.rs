@@ -3,10 +3,8 @@
 use super::hosted::Hosted;
 use super::tenant;
 use crate::checkpoint::restore;
-use crate::cluster::agreement;
 use crate::host::caller::{permission, Caller};
 use crate::host::systemd;
-use crate::job::lifecycle::periodic;
 use crate::job_files::software;
 use crate::lending::Lending;
 use anyhow::{Context, Result};
@@ -31,11 +29,6 @@ pub(crate) fn serve(
     if !caller.is_root() {
         return Err(permission(CANNOT_LEND));
     }
-    // A member of an older release, even one that is down now, would drop the sandbox from records.
-    if it.node.config.nodes.len() > 1 {
-        let renamed = |error| ApiError { what: CANNOT_LEND.into(), ..error };
-        agreement::require(&it.cluster).map_err(renamed)?;
-    }
     let served = dispatch(it, connection, request, fds);
     served.map_err(|error| ApiError::new(Code::Refused, CANNOT_LEND, format!("{error:#}")))
 }
@@ -47,9 +40,6 @@ fn dispatch(
     fds: Vec<OwnedFd>,
 ) -> Result<()> {
     restore::device(&it.checkpoints)?;
-    if let Some(slot) = periodic::older_node(&it.jobs) {
-        anyhow::bail!("{} runs an older release; upgrade it first", it.node.config.name(slot));
-    }
     match request {
         TenancyRequest::Open { resources, disk_bytes } => {
             serve_tenant(it, connection, &tenant::create(it, resources, disk_bytes)?.tenant)
