@@ -1,4 +1,4 @@
-//! Determines what applying a changed nodes.toml requires. `docs/guide/admin.md` has the same
+//! Determines what applying a changed nodes.toml requires. `docs/reference/nodes.md` has the same
 //! rules.
 
 use super::{Config, Encryption};

@@ -1,4 +1,4 @@
-//! The metrics. `docs/guide/monitoring.md` lists them, and none may name a user or a command.
+//! The metrics. `docs/reference/monitoring.md` lists them, and none may name a user or a command.
 
 use crate::cluster::nodes::load;
 use crate::cluster::record::checkpoints::unprotected;
@@ -128,7 +128,7 @@ mod tests {
         }
         // This daemon has no log, and so no mirror.
         let page = page + "holon_volume_copies";
-        assert_eq!(names(include_str!("../../../../docs/guide/monitoring.md")), names(&page));
+        assert_eq!(names(include_str!("../../../../docs/reference/monitoring.md")), names(&page));
         let dashboard = include_str!("../../pkg/root/usr/share/holon/grafana-dashboard.json");
         serde_json::from_str::<serde_json::Value>(dashboard).expect("valid JSON");
         let alerts = include_str!("../../pkg/root/usr/share/holon/prometheus-alerts.yml");
