@@ -1,5 +1,5 @@
 //! Sockets as remote files. The [`proxy`] turns each operation into a request, and the node that
-//! has the socket attempts it in [`serve`]. `docs/internals/sockets.md` describes the design.
+//! has the socket attempts it in [`serve`]. `docs/internals/remote-files.md` describes the design.
 
 pub(super) mod proxy;
 mod rights;

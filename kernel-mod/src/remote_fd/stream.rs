@@ -1,6 +1,6 @@
 //! Leased TCP connections, which a proxy reads and writes without a round trip.
 //!
-//! [`netproto::stream`] has the protocol, and `docs/internals/socket-leases.md` the design.
+//! [`netproto::stream`] has the protocol, and `docs/internals/remote-files.md` the design.
 
 use kapi::{module::Unloading, thread::KThread, Global, Result};
 use netproto::{

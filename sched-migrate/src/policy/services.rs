@@ -1,4 +1,4 @@
-//! Chooses the homes of services. `docs/internals/service-placement.md` explains the rules.
+//! Chooses the homes of services. `docs/internals/services.md` explains the rules.
 
 mod series;
 #[cfg(test)]

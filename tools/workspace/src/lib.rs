@@ -1,7 +1,7 @@
 //! Incremental transfer of a directory between machines that do not trust each other.
 //!
 //! A client [`push`]es its directory into a [`Workspace`] on the server, a job runs there, and the
-//! client [`pull`]s the changes. See `docs/internals/directory-transfer.md`.
+//! client [`pull`]s the changes. See `docs/internals/file-transactions.md`.
 
 mod content;
 mod entry;

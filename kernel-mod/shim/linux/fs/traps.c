@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Traps a job's lookups of chosen dentries; see docs/internals/stubs.md.
+ * Traps a job's lookups of chosen dentries; see docs/internals/drains.md.
  *
  * Such a dentry is pinned, and gets a copy of its operations with d_revalidate() or d_hash() added.
  * These run under the locks of the VFS, so they only let the system call fail. Task work then

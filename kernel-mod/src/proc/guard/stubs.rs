@@ -1,4 +1,4 @@
-//! Holds back or fails a system call that has used a stub; see `docs/internals/stubs.md`.
+//! Holds back or fails a system call that has used a stub; see `docs/internals/drains.md`.
 
 use alloc::sync::Arc;
 use core::sync::atomic::Ordering::Relaxed;

@@ -1,7 +1,7 @@
 //! Property tests of transactions on a simulated file system, with faults and planted bugs.
 //!
 //! `HOLON_SIM_SEEDS` sets the number of seeds, and `HOLON_SIM_FIRST` the first. A batch of one seed
-//! prints the system calls of the trial that fails. See `docs/internals/file-simulation.md`.
+//! prints the system calls of the trial that fails. See `docs/internals/file-transactions.md`.
 
 mod caller;
 mod calls;

@@ -1,5 +1,5 @@
 //! Saves a job to a file, and restores it from one. A checkpoint is a relocation whose target is a
-//! file; `docs/internals/checkpoint-format.md` describes that file.
+//! file; `docs/internals/checkpoints.md` describes that file.
 
 pub(crate) mod export;
 pub(crate) mod replicas;

@@ -1,5 +1,5 @@
 //! Restores a checkpoint on this node, which becomes the job's home. The job arrives as in a move
-//! of its home, except that everything comes from the file. See `docs/internals/restore.md`.
+//! of its home, except that everything comes from the file. See `docs/internals/checkpoints.md`.
 
 pub(crate) mod draft;
 mod lent;

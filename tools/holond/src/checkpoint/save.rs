@@ -1,4 +1,4 @@
-//! Takes a checkpoint of a job on its home. See `docs/internals/checkpoint-save.md`.
+//! Takes a checkpoint of a job on its home. See `docs/internals/checkpoints.md`.
 //!
 //! Nothing here changes the job's record or its files, so a failure needs no cleanup beyond ending
 //! the freeze, which the module also does by itself if the daemon dies.

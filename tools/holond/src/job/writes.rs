@@ -1,5 +1,5 @@
 //! Records which entries of this node's directories each job has written, and which of them others
-//! have written too. See `docs/internals/write-record.md`.
+//! have written too. See `docs/internals/carried-directories.md`.
 //!
 //! No function here may be called with the rights of a user, with which events cannot be resolved.
 

@@ -1,4 +1,4 @@
-//! Forms a cluster, and changes its nodes while it runs. See `docs/internals/joining.md`.
+//! Forms a cluster, and changes its nodes while it runs. See `docs/internals/log.md`.
 
 pub mod address;
 mod admission;

@@ -1,5 +1,5 @@
 //! Files of which the daemon gives a job's next home a copy, so that they can be locked, mapped for
-//! writing, or without a name. See `docs/internals/copied-state.md`.
+//! writing, or without a name. See `docs/internals/job-objects.md`.
 
 use ckpt::object::{
     fs::{Inode, DELETED_SUFFIX},

@@ -1,5 +1,5 @@
 //! `lend`: carries jobs and their checkpoints between another cluster and this machine's daemon.
-//! See `docs/internals/lenders.md`.
+//! See `docs/internals/lending.md`.
 
 mod command;
 mod leases;

@@ -1,4 +1,4 @@
-//! The checkpoints that the cluster stores. `docs/internals/stored-checkpoints.md` explains the
+//! The checkpoints that the cluster stores. `docs/internals/checkpoints.md` explains the
 //! protocol.
 //!
 //! A job's home appends each checkpoint to a file on its [`disk`], has another node keep one of the

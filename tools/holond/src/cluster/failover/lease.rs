@@ -1,5 +1,5 @@
 //! Tells the module which voters uphold this node's lease, and collects the evidence that another
-//! node's lease has lapsed. See `docs/internals/fencing.md`.
+//! node's lease has lapsed. See `docs/internals/cluster.md`.
 
 pub(crate) mod eviction;
 pub(crate) mod unaware;

@@ -1,5 +1,5 @@
 //! What a job's record says about the checkpoints that the cluster stores, and whether they protect
-//! the job. `docs/internals/stored-checkpoints.md` explains the protocol.
+//! the job. `docs/internals/checkpoints.md` explains the protocol.
 
 use super::{JobRecord, JobState};
 use crate::cluster::state::State;

@@ -1,6 +1,6 @@
 //! Takes the place of the migration when the home of a service with volumes moves. Its processes
 //! are saved and killed, so that the volumes can change nodes, and are then restored with their
-//! connections. See `docs/internals/handover.md`.
+//! connections. See `docs/internals/volumes.md`.
 
 pub(crate) mod source;
 pub(crate) mod target;

@@ -1,5 +1,5 @@
 //! The output that a job with `--hold-output` or `--tandem` has produced since its last checkpoint.
-//! See `docs/internals/tandem.md`.
+//! See `docs/internals/checkpoints.md`.
 
 use super::{final_log, held_log};
 use crate::cluster::failover::takeover;

@@ -3,7 +3,7 @@
 //! The job's home moves to a node that has [`placeholders`] for the files in use ([`survey`]), and
 //! moves back when the disk node takes work again. That node finds the files again
 //! ([`disk`]), and restores those that the reboot has deleted ([`temporary`]). [`transfer`] has the
-//! requests for both directions. See `docs/internals/homes.md`.
+//! requests for both directions. See `docs/internals/drains.md`.
 
 pub(crate) mod disk;
 mod identity;

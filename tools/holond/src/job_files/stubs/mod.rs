@@ -1,6 +1,6 @@
 //! Keeps a job from noticing that it runs on copies of some of its files. Those that it has left
 //! behind become stubs, and those that it has open keep their inode numbers.
-//! `docs/internals/stubs.md` explains both.
+//! `docs/internals/drains.md` explains both.
 
 mod create;
 mod identities;

@@ -1,4 +1,4 @@
-//! Runs the jobs of another cluster for `clusterctl lend`. See `docs/internals/lenders.md`.
+//! Runs the jobs of another cluster for `clusterctl lend`. See `docs/internals/lending.md`.
 
 mod hosted;
 pub(crate) mod serve;

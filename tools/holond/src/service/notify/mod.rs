@@ -1,5 +1,5 @@
 //! Reports changes of services, mirrors and nodes, as events and to the administrator's hook. See
-//! `docs/internals/notifications.md`.
+//! `docs/internals/services.md`.
 
 mod delivery;
 mod findings;
