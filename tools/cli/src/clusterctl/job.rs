@@ -82,7 +82,10 @@ pub enum JobCommand {
         #[arg(long, conflicts_with = "dir")]
         discard: bool,
     },
-    /// Move the home of a portable or displaced job, with its processes, temporary files and log
+    /// Move a job's home, with its processes, the files that it uses and its log
+    ///
+    /// Any job can move that a drain could take. One that is not portable returns by itself when it
+    /// needs a file that it has left behind. Its results are written back when it ends.
     Move {
         /// The job's number or name
         job: JobRef,

@@ -59,17 +59,13 @@ pub(super) fn move_home(
 ) -> Result<Reply, ApiError> {
     let what = format!("cannot move job {job}");
     let record @ JobRecord { home, .. } = own_job(api, caller, job, &what)?;
-    if record.uses_home_disk() {
-        let why = "it was not started with --portable, so it uses its home's disk";
-        return Err(ApiError::new(Code::Refused, what, why).fix(format!(
-            "`clusterctl migrate {job} --to NODE` moves only its processes, and `clusterctl drain \
-             --allow-wait` moves it for a reboot of its home"
-        )));
-    }
     let (target, requester) = (api.node.config.slot_of(to, &what)?, caller.uid);
     let unreached = |error: CallError| error.for_user(&what, &api.node.config.name(home));
     let refused = |stays: Blocked| stays.error;
-    if !writes::originals(&record).is_empty() {
+    if record.uses_home_disk() {
+        let reply = api.cluster.call(home, &GetSharing { job }, ACTION_TIME);
+        check_ordinary(job, &api.node.config.name(home), reply)?;
+    } else if !writes::originals(&record).is_empty() {
         if let Ok(Some(shared)) = api.cluster.call(home, &GetSharing { job }, ACTION_TIME) {
             let line = format!(
                 "warning: {shared}; once job {job} works in a copy, they no longer see each \
@@ -90,6 +86,26 @@ pub(super) fn move_home(
     let request = MoveHome { job, to: target, requester, reset_connections };
     let calls = (&request, &GetHomeProgress { job });
     progress::call(api, connection, home, calls, &what)?.map(Reply::JobMoved).map_err(refused)
+}
+
+/// Lets an ordinary job move only if a drain would carry it, given its home's reply to
+/// [`GetSharing`]. A home that does not know that request would move the job without its files.
+fn check_ordinary(
+    job: u32,
+    home: &str,
+    sharing: Result<Option<String>, CallError>,
+) -> Result<(), ApiError> {
+    let what = format!("cannot move job {job}");
+    let why = match sharing {
+        Ok(None) => return Ok(()),
+        Ok(Some(shared)) => format!("{shared}, and in a copy it would not see their changes"),
+        Err(CallError::Refused(_)) => {
+            format!("{home} runs an older release, in which only a drain moves an ordinary job")
+        }
+        Err(error) => return Err(error.for_user(&what, home)),
+    };
+    let fix = format!("`clusterctl migrate {job} --to NODE` moves only its processes");
+    Err(ApiError::new(Code::Refused, what, why).fix(fix))
 }
 
 /// Adds the failed operation and the node's name to an error from another node's daemon.
@@ -170,6 +186,15 @@ mod tests {
         let ended = JobRecord { state, service, ..crate::cluster::record::tests::record(3, 0) };
         daemon.cluster.state().jobs.merge(ended);
         assert!(kill(&daemon.api, 3, libc::SIGTERM, "").is_ok());
+    }
+
+    #[test]
+    fn an_ordinary_job_moves_only_if_its_home_finds_that_it_shares_nothing() {
+        let moves = |reply| check_ordinary(3, "node1", reply).is_ok();
+        assert!(moves(Ok(None)));
+        assert!(!moves(Ok(Some("it shares /a with job 4".into()))));
+        let unknown = ApiError::new(Code::Failure, "", "unknown request");
+        assert!(!moves(Err(CallError::Refused(unknown))) && !moves(Err(CallError::TimedOut)));
     }
 
     #[test]
