@@ -11,7 +11,7 @@ pub enum ProcessState {
     Running,
     /// In an interruptible sleep.
     Sleeping,
-    /// In an uninterruptible sleep, usually for a disk or for another node.
+    /// Blocked until a disk or another node answers.
     Waiting,
     /// Stopped by a signal or by a tracer.
     Stopped,

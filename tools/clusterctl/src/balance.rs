@@ -30,7 +30,7 @@ const DECISIONS: &[Column<(String, DecisionRow)>] = &[
     left("ID", |(_, row)| row.process.to_string()),
     left("NODE", |(node, _)| node.clone()),
     left("DECISION", |(_, row)| if row.moves { "moves" } else { "stays" }.into()),
-    left("REASON", |(_, row)| row.name.clone()),
+    left("REASON", |(_, row)| row.label().into()),
     loose("DETAILS", |(_, row)| row.text.clone()),
 ];
 
@@ -74,8 +74,9 @@ mod tests {
         let idle = BalanceRow { node: "node1".into(), paused: true, ..BalanceRow::default() };
         let text = tables(std::slice::from_ref(&idle), None);
         assert!(text.lines().count() == 2 && text.ends_with("paused\n"), "{text}");
-        let decisions = vec![DecisionRow { name: "young".into(), ..DecisionRow::default() }];
+        let decision = |name: &str| DecisionRow { name: name.into(), ..DecisionRow::default() };
+        let decisions = vec![decision("young"), decision("waiting")];
         let text = tables(&[BalanceRow { decisions, ..idle }], None);
-        assert!(text.contains("node1  stays     young"), "{text}");
+        assert!(text.contains("node1  stays     young") && text.contains("pending"), "{text}");
     }
 }

@@ -116,25 +116,39 @@ fn predicted(result: &DrainResult) -> String {
     format!("{jobs}expected: {}{NOTHING_CHANGED}\n", verdict(result))
 }
 
+/// Counts the jobs that have moved as a whole, and the processes that have moved by themselves.
+fn summary(result: &DrainResult) -> String {
+    let count = |jobs: usize, processes: usize, other: &str| {
+        let plural = |count, ending| if count == 1 { "" } else { ending };
+        let whole = format!("{jobs} job{}", plural(jobs, "s"));
+        let ending = plural(processes, "es");
+        match (jobs, processes) {
+            (0, 0) => None,
+            (_, 0) => Some(whole),
+            (0, _) => Some(format!("{processes} process{ending}")),
+            _ => Some(format!("{whole} and {processes} {other}process{ending}")),
+        }
+    };
+    let fates = || result.jobs.iter().map(|it| &it.fate);
+    let gone = fates().filter(|it| matches!(it, JobFate::Moved { .. })).count();
+    let staying = fates().filter(|it| matches!(it, JobFate::Stays { .. })).count();
+    let moved = count(gone, result.moved as usize, "other ").unwrap_or_else(|| "nothing".into());
+    match count(staying, result.stays.len(), "") {
+        Some(rest) => format!("{moved} moved; {rest} could not move"),
+        None => format!("{moved} moved"),
+    }
+}
+
 fn drained(result: &DrainResult) -> String {
-    let DrainResult { node, seconds, moved, stays, left, .. } = result;
-    let homes =
-        match result.jobs.iter().filter(|it| matches!(it.fate, JobFate::Moved { .. })).count() {
-            0 => String::new(),
-            1 => ", 1 job moved with its home".into(),
-            count => format!(", {count} jobs moved with their homes"),
-        };
-    let mut out = format!(
-        "{node} drained in {seconds:.1} s: {moved} moved, {} not moved{homes}\n",
-        stays.len()
-    );
+    let DrainResult { node, seconds, stays, left, .. } = result;
+    let mut out = format!("{node} drained in {seconds:.1} s: {}\n", summary(result));
     out.extend(result.jobs.iter().map(|job| job_line(job, false)));
     for item in stays {
         out += &format!("  {} {}: {}\n", item.process, item.command, item.reason);
     }
     out += &format!(
         "remaining: {} jobs with their home here, {} processes ({} guests), {} surrogates, {} \
-         address spaces, {} open files, {} moves in progress, {} lent\n",
+         address spaces, {} open files, {} moves in progress, {} held for other nodes\n",
         left.jobs,
         left.running,
         left.bodies,
@@ -154,6 +168,20 @@ mod tests {
     use holon_api::ProcessId;
 
     #[test]
+    fn jobs_and_processes_are_counted_apart() {
+        let job = |fate| JobOutcome { job: 3, user: "anna".into(), fate };
+        let moved = r#"{ "outcome": "moved", "to": "node2", "freeze_us": 0 }"#;
+        let moved = job(serde_json::from_str(moved).expect("valid"));
+        let mut result = DrainResult::default();
+        assert_eq!(summary(&result), "nothing moved");
+        result.jobs = vec![moved; 3];
+        assert_eq!(summary(&result), "3 jobs moved");
+        result.moved = 1;
+        result.jobs.push(job(JobFate::Stays { reason: String::new() }));
+        assert_eq!(summary(&result), "3 jobs and 1 other process moved; 1 job could not move");
+    }
+
+    #[test]
     fn a_drain_ends_with_a_plain_word() {
         let mut result = DrainResult {
             api_version: "clusterctl/v1".into(),
@@ -169,9 +197,9 @@ mod tests {
         };
         assert_eq!(
             drained(&result),
-            "node2 drained in 1.2 s: 2 moved, 0 not moved\n\
+            "node2 drained in 1.2 s: 2 processes moved\n\
              remaining: 0 jobs with their home here, 0 processes (0 guests), 0 surrogates, \
-             0 address spaces, 0 open files, 0 moves in progress, 0 B lent\n\
+             0 address spaces, 0 open files, 0 moves in progress, 0 B held for other nodes\n\
              safe to power off: yes\n"
         );
         let process = ProcessId { job: 3, pid: 17 };

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 const NODES: &[Column<MemoryRow>] = &[
     left("NODE", |row| row.node.clone()),
     left("STATE", |row| state(row).into()),
-    right("LEND MAX", |row| size(row.lend_max_bytes)),
-    right("LENT", |row| size(row.held_bytes)),
-    right("BORROWED", |row| size(row.swapped_bytes)),
+    right("HOLD MAX", |row| size(row.lend_max_bytes)),
+    right("HELD", |row| size(row.held_bytes)),
+    right("SWAPPED", |row| size(row.swapped_bytes)),
     right("TO REPAIR", |row| size(row.to_repair_bytes)),
     right("EVICTED", |row| row.evicted_pages.to_string()),
     right("/S", |row| format!("{:.0}", row.evicted_per_second)),
@@ -27,7 +27,7 @@ type Share = (String, MemoryPeer);
 
 const SHARES: &[Column<Share>] = &[
     left("OWNER", |(owner, _)| owner.clone()),
-    left("LENDER", |(_, peer)| peer.node.clone()),
+    left("HOLDER", |(_, peer)| peer.node.clone()),
     left("STATE", |(_, peer)| peer.state.clone()),
     right("USED", |(_, peer)| size(peer.used_bytes)),
     right("LIMIT", |(_, peer)| size(peer.limit_bytes)),
@@ -174,9 +174,9 @@ mod tests {
         };
         let text = status(&[row], None);
         let lines: Vec<&str> = text.lines().collect();
-        assert!(lines[0].starts_with("NODE   STATE  LEND MAX"), "{text}");
+        assert!(lines[0].starts_with("NODE   STATE  HOLD MAX"), "{text}");
         assert!(lines[1].contains("64 MiB") && lines[1].contains("120 us"), "{text}");
-        assert_eq!(lines[3], "OWNER  LENDER  STATE    USED   LIMIT  SPARE");
+        assert_eq!(lines[3], "OWNER  HOLDER  STATE    USED   LIMIT  SPARE");
         assert_eq!(lines[4], "node1  node2   up     64 MiB  64 MiB    0 B");
         assert_eq!(lines.len(), 5, "a node that has nothing is not told of");
     }

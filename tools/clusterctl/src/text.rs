@@ -101,7 +101,7 @@ pub(crate) fn explanation(e: &Explanation) -> String {
     let mut out = format!("{} on {} {verdict}\n{}", e.process, e.node, lines(&e.reasons));
     if let Some(decision) = &e.balance {
         let does = if decision.moves { "is moving it" } else { "leaves it there" };
-        out += &format!("the load balancer {does}:\n  {}: {}\n", decision.name, decision.text);
+        out += &format!("the load balancer {does}:\n  {}: {}\n", decision.label(), decision.text);
     }
     if !e.files.is_empty() {
         out += &format!("problems caused by remote file access:\n{}", lines(&e.files));

@@ -26,12 +26,12 @@ const PREALLOC_DIVISOR: u64 = 8;
 const PREALLOC_MIN: u64 = 4 * PAGES_PER_MB;
 const PREALLOC_MAX: u64 = 64 * PAGES_PER_MB;
 
-/// Maximum memory, in MiB, that this node lends to other nodes in total.
+/// Maximum memory, in MiB, that this node holds for other nodes in total.
 static LEND_MAX_MB: AtomicU64 = AtomicU64::new(0);
-/// Memory, in MiB, that must stay available on this node. Below it, the node stops lending and asks
-/// other nodes to take their pages back.
+/// Memory, in MiB, that must stay available on this node. Below it, the node accepts no more pages
+/// and asks other nodes to take theirs back.
 static LEND_KEEP_MB: AtomicU64 = AtomicU64::new(0);
-/// Maximum memory, in MiB, that this node lends to any one other node.
+/// Maximum memory, in MiB, that this node holds for any one other node.
 static LEND_OWNER_MAX_MB: AtomicU64 = AtomicU64::new(1 << 24);
 
 counters_of! {

@@ -54,3 +54,13 @@ pub struct DecisionRow {
     /// The expected duration of the move, in milliseconds.
     pub cost_ms: u64,
 }
+
+impl DecisionRow {
+    /// Its name in text output, where `waiting` is the state of a blocked process.
+    pub fn label(&self) -> &str {
+        match self.name.as_str() {
+            "waiting" => "pending",
+            name => name,
+        }
+    }
+}

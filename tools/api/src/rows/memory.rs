@@ -4,21 +4,21 @@ use super::JobRow;
 use crate::id::ProcessId;
 use serde::{Deserialize, Serialize};
 
-/// The remote memory statistics of one node, as a lender and as a borrower.
+/// The remote memory statistics of one node, as a holder and as an owner.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryRow {
     /// The node.
     pub node: String,
-    /// What it would lend at most.
+    /// What it would hold at most.
     pub lend_max_bytes: u64,
-    /// What is set aside to be lent.
+    /// What is set aside for the pages of other nodes.
     pub frames_bytes: u64,
     /// What others were promised.
     pub promised_bytes: u64,
     /// What is here of others.
     pub held_bytes: u64,
-    /// Whether it is short of memory and asks for what it lends.
+    /// Whether it is short of memory and asks the owners to take their pages back.
     pub short: bool,
     /// Whether the pages that it holds are to leave.
     pub leaving: bool,
@@ -70,7 +70,7 @@ pub struct Latencies {
     pub count: u64,
 }
 
-/// The memory that a node lends to one peer and borrows from it.
+/// The memory that a node holds for one peer, and that this holds for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemoryPeer {
@@ -86,7 +86,7 @@ pub struct MemoryPeer {
     pub limit_bytes: u64,
     /// What it holds, or what is on its way.
     pub used_bytes: u64,
-    /// What it could lend besides.
+    /// What it could hold besides.
     pub spare_bytes: u64,
 }
 

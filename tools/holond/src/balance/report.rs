@@ -118,9 +118,11 @@ fn why_it_stays(stay: Stay, figures: &Figures, peer: &str) -> String {
         Stay::Refused(Some(reason)) => format!("its last move was refused: {reason}"),
         Stay::Refused(None) => "its last move was refused".into(),
         Stay::Failed => "its last move failed; see `clusterctl events`".into(),
-        Stay::NoPeer => "no node with the same kernel has offered to take it".into(),
+        Stay::NoPeer => "no node has offered to take it; one that takes no guests, has another \
+                         kernel or has failed recently is left out"
+            .into(),
         Stay::Waiting => {
-            "it waits for other nodes to answer, for other moves, or for its home to stay free"
+            "the decision needs replies from other nodes, the end of other moves, or more time"
                 .into()
         }
     }

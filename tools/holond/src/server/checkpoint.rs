@@ -147,7 +147,7 @@ fn import(
         {
             Some(process) => {
                 let carried = api.cluster.job(process.job).map(|it| it.carried).unwrap_or_default();
-                for line in carried.iter().filter_map(|it| copy_notice(process.job, it)) {
+                for line in copy_notices(process.job, &carried) {
                     let _ = connection.send(&Reply::Progress { line });
                 }
                 Reply::Started { job: process.job, process, streamed: false }
@@ -157,11 +157,20 @@ fn import(
     )
 }
 
-/// Tells the user that a restored job's output does not appear in the original.
-fn copy_notice(job: u32, carried: &Carried) -> Option<String> {
-    let path = carried.path().display();
-    let advice = format!("`clusterctl job fetch {job} DIR` gets its files");
-    carried.copy_on.map(|_| format!("using a private copy of {path}; {advice}"))
+/// Tells the user where a restored job works in a copy, and how the results come back.
+fn copy_notices(job: u32, carried: &[Carried]) -> Vec<String> {
+    let fetch = format!("no node has the original, so use `clusterctl job fetch {job} DIR`");
+    let write_back = "its changes are written back when it ends, unless they conflict";
+    let fates = [(true, write_back), (false, fetch.as_str())];
+    let notice = |(has_original, fate): (bool, &str)| {
+        let all = carried.iter().filter(|it| it.copy_on.is_some());
+        let all = all.filter(|it| it.node.is_some() == has_original);
+        let paths: Vec<_> = all.map(|it| it.path.to_lossy()).collect();
+        (!paths.is_empty()).then(|| {
+            format!("job {job} works in a copy of its files in {}; {fate}", paths.join(", "))
+        })
+    };
+    fates.into_iter().filter_map(notice).collect()
 }
 
 /// Root becomes the owner of a user's file merely by copying it to another node.
@@ -178,14 +187,19 @@ fn check_owner(owner: u32, mode: u32, saved_uid: u32) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{check_owner, copy_notice, Carried};
+    use super::{check_owner, copy_notices, Carried};
 
     #[test]
-    fn only_a_private_copy_gets_a_notice() {
-        let original = Carried::new(std::path::Path::new("/work"), 0, false);
-        assert_eq!(copy_notice(7, &original), None);
-        let notice = copy_notice(7, &Carried { copy_on: Some(0), ..original }).expect("a copy");
-        assert!(notice.contains("/work") && notice.contains("job fetch 7"), "{notice}");
+    fn a_notice_says_what_becomes_of_the_copies() {
+        let original = |path: &str| Carried::new(path.as_ref(), 0, false);
+        assert!(copy_notices(7, &[original("/work")]).is_empty());
+        let copy = |path, node| Carried { copy_on: Some(0), node, ..original(path) };
+        let all = copy_notices(7, &[copy("/a", Some(1)), copy("/b", None), copy("/c", Some(0))]);
+        assert!(all[0].contains("/a, /c; its changes are written back"), "{all:?}");
+        assert!(
+            all.len() == 2 && all[1].contains("/b;") && all[1].contains("job fetch 7"),
+            "{all:?}"
+        );
     }
 
     #[test]

@@ -112,6 +112,12 @@ fn fetch(
         return Err(nothing_kept(record));
     }
     let mut lines = Vec::new();
+    if record.carried.len() > 1 {
+        let top = top.display();
+        lines.push(format!(
+            "the job has several directories, so each has its full path below {top}"
+        ));
+    }
     for (index, path) in fetched {
         let (from, to) = (record.carried[index].path().display(), path.display());
         if has_ended(record) {

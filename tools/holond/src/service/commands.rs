@@ -103,7 +103,7 @@ fn update(jobs: &Jobs, waiter: &Waiter<'_>, request: &UpdateService) -> Result<U
     let UpdateService { job, ref spec, .. } = *request;
     let home = jobs.cluster.job(job).map(|it| jobs.node.config.name(it.home));
     if let Some(on) = spec.on.as_ref().filter(|_| spec.on != home) {
-        waiter.tell(format!("an update moves nothing; use `clusterctl job move {job} --to {on}`"));
+        waiter.tell(format!("job {job} is not moved to {on}: `on` places only a new service"));
     }
     let updated = ask_until_stored(jobs, job, request, &format!("cannot update job {job}"))?;
     let effect = match updated.mode {

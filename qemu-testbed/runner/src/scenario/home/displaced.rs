@@ -154,7 +154,10 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
     let dir = "/var/lib/holon/placeholders";
     on_others(&format!("mkdir -p {dir} && mount -t tmpfs -o size=1m full {dir}"))?;
     let said = cluster.sh(2, &format!("! {DRAIN}"))?;
-    ensure!(said.contains("no space") && said.contains("1 moved, 0 not moved"), "{said}");
+    ensure!(
+        said.contains("no space") && said.contains(": 1 process moved; 1 job could not move\n"),
+        "{said}"
+    );
     ensure!(!said.contains("restore-failed"), "{said}");
     on_others(&format!("umount -l {dir}"))?;
     let said = cluster.sh(2, "clusterctl drain node1 --dry-run")?;
