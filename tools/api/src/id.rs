@@ -52,23 +52,6 @@ pub fn pid_cursor_must_reset(slot: u32, last_pid: u32) -> bool {
     last_pid + 1 < first || last_pid >= last - PIDS_PER_SLOT / 4
 }
 
-/// `JOB` or `JOB.PID`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobOrProcess {
-    /// All of a job.
-    Job(u32),
-    /// One of its processes.
-    Process(ProcessId),
-}
-
-impl FromStr for JobOrProcess {
-    type Err = BadProcessId;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        text.parse().map(Self::Job).or_else(|_| text.parse().map(Self::Process))
-    }
-}
-
 /// The longest name of a job, in bytes.
 pub const JOB_NAME_LEN_MAX: usize = 63;
 
@@ -113,6 +96,45 @@ impl FromStr for JobRef {
     }
 }
 
+/// A process, as a user refers to it: `3.17` or `sim.17`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProcessRef {
+    /// Its job.
+    pub job: JobRef,
+    /// Its PID in that job.
+    pub pid: u32,
+}
+
+impl FromStr for ProcessRef {
+    type Err = BadProcessId;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parts = text.rsplit_once('.').and_then(|(job, pid)| job.parse().ok().zip(pid_of(pid)));
+        parts.map(|(job, pid)| Self { job, pid }).ok_or_else(|| BadProcessId(text.to_owned()))
+    }
+}
+
+/// `JOB` or `JOB.PID`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobOrProcess {
+    /// All of a job. A name may contain dots, so `sim.17` is this too until it is looked up.
+    Job(JobRef),
+    /// One of its processes.
+    Process(ProcessRef),
+}
+
+impl FromStr for JobOrProcess {
+    type Err = BadProcessId;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        text.parse().map(Self::Job).or_else(|_| text.parse().map(Self::Process))
+    }
+}
+
+fn pid_of(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|pid| is_number(text) && (1..PIDS_PER_SLOT * SLOTS_MAX).contains(pid))
+}
+
 impl fmt::Display for ProcessId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.job, self.pid)
@@ -123,17 +145,9 @@ impl FromStr for ProcessId {
     type Err = BadProcessId;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let bad = || BadProcessId(text.to_owned());
-        let (job, pid) = text.split_once('.').ok_or_else(bad)?;
-        if !is_number(job) || !is_number(pid) {
-            return Err(bad());
-        }
-        let job = job.parse().map_err(|_| bad())?;
-        let pid = pid.parse().map_err(|_| bad())?;
-        if pid == 0 || pid >= PIDS_PER_SLOT * SLOTS_MAX {
-            return Err(bad());
-        }
-        Ok(Self { job, pid })
+        let parts = text.split_once('.').filter(|(job, _)| is_number(job));
+        let parts = parts.and_then(|(job, pid)| job.parse().ok().zip(pid_of(pid)));
+        parts.map(|(job, pid)| Self { job, pid }).ok_or_else(|| BadProcessId(text.to_owned()))
     }
 }
 
@@ -177,6 +191,15 @@ mod tests {
         }
         for text in ["", "3.17", "99999999999", "-x", "a b", "a\x1b", "é", &"a".repeat(64)] {
             assert!(text.parse::<JobRef>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_process_is_named_by_the_number_or_the_name_of_its_job() {
+        assert_eq!("3.17".parse(), Ok(ProcessRef { job: JobRef::Number(3), pid: 17 }));
+        assert_eq!("a.b.17".parse(), Ok(ProcessRef { job: JobRef::Name("a.b".into()), pid: 17 }));
+        for text in ["sim", "sim.", "sim.0", ".17", "3.17.1", "sim.+7"] {
+            assert!(text.parse::<ProcessRef>().is_err(), "{text}");
         }
     }
 

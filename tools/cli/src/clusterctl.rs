@@ -2,6 +2,7 @@
 
 mod checkpoint;
 pub mod files;
+mod help;
 mod job;
 pub mod key;
 mod lend;
@@ -13,14 +14,15 @@ pub mod values;
 pub mod volume;
 
 use clap::{ArgGroup, Args as ClapArgs, CommandFactory, Parser, Subcommand, ValueEnum};
-use holon_api::id::JobRef;
-use holon_api::{Code, ProcessId, EXIT_NODE_LOST};
+use holon_api::id::{JobOrProcess, JobRef, ProcessRef};
+use holon_api::{Code, EXIT_NODE_LOST};
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
 use values::{duration_ms, interval};
 
 pub use checkpoint::{CheckpointArgs, RestoreArgs, RestoreOptions};
+pub use help::parse;
 pub use job::{ExecArgs, JobCommand, JobFilter, TraceArgs};
 pub use lend::LendArgs;
 pub use run::{EnvArgs, RestartArg, RunArgs};
@@ -52,8 +54,8 @@ fn exit_help() -> String {
 /// clusterctl talks to the holond on the same machine, which forwards requests to the other nodes.
 /// Root and members of the group holon may use it.
 ///
-/// A process is identified as JOB.PID, for example 3.17: the number of its job, and its PID inside
-/// that job. Each job has its own PID namespace, so that PID is not valid outside the job.
+/// A job is identified by its number or its name. A process is identified as JOB.PID, for example
+/// 3.17 or sim.17. Each job has its own PID namespace, so that PID is not valid outside the job.
 #[derive(Parser, Debug)]
 #[command(name = "clusterctl", version, after_help = exit_help(), disable_help_subcommand = true)]
 pub struct Args {
@@ -132,9 +134,9 @@ pub enum Command {
     ///
     /// In a balanced job this also pins the process, so that the load balancer leaves it there.
     Migrate {
-        /// A process, such as 3.17, or a job, such as 3
+        /// A job, such as 3 or sim, or a process, such as 3.17 or sim.17
         #[arg(value_name = "JOB[.PID]")]
-        process: holon_api::id::JobOrProcess,
+        process: JobOrProcess,
         /// The target node, or "home" for the job's home node
         #[arg(long, value_name = "NODE")]
         to: String,
@@ -170,15 +172,15 @@ pub enum Command {
     /// The pin ends when the process exits, or when it leaves the node because of a drain or a
     /// system call that needs its home.
     Pin {
-        /// The process, such as 3.17
+        /// The process, such as 3.17 or sim.17
         #[arg(value_name = "JOB.PID")]
-        process: ProcessId,
+        process: ProcessRef,
     },
     /// Let the load balancer move a pinned process again
     Unpin {
-        /// The process, such as 3.17
+        /// The process, such as 3.17 or sim.17
         #[arg(value_name = "JOB.PID")]
-        process: ProcessId,
+        process: ProcessRef,
     },
     /// Cordon a node and move its processes and jobs to other nodes
     ///
@@ -197,20 +199,18 @@ pub enum Command {
         reason: String,
     },
     /// Let a cordoned node accept work again, and cancel its drain
+    ///
+    /// `undrain` is another name for this command.
+    #[command(alias = "undrain")]
     Uncordon {
-        /// The node
-        node: String,
-    },
-    /// The same as uncordon
-    Undrain {
         /// The node
         node: String,
     },
     /// Show whether a process can move, and what prevents it
     Explain {
-        /// The process, such as 3.17
+        /// The process, such as 3.17 or sim.17
         #[arg(value_name = "JOB.PID")]
-        process: ProcessId,
+        process: ProcessRef,
     },
     /// Show the event log of all nodes
     Events {
@@ -308,7 +308,7 @@ pub struct DrainArgs {
     /// Do not take the files of ordinary jobs along
     #[arg(long, overrides_with = "carry")]
     pub no_carry: bool,
-    /// Also move jobs that use the node's disk; they wait when they need it, and return at uncordon
+    /// Also move jobs without their files; they wait when they need one, and return at uncordon
     #[arg(long)]
     pub allow_wait: bool,
     /// Give jobs that share a directory one copy each; they must not depend on each other
@@ -355,7 +355,7 @@ pub enum NodeCommand {
 /// The subcommands of `mem`.
 #[derive(Subcommand, Debug)]
 pub enum MemCommand {
-    /// Show the memory that each node lends and borrows, with paging rates and fault latencies
+    /// Show the memory that nodes hold for each other, with paging rates and fault latencies
     Status,
 }
 
@@ -368,8 +368,8 @@ pub fn command() -> clap::Command {
 mod tests {
     use super::*;
 
-    fn parse(words: &[&str]) -> Result<Args, clap::Error> {
-        Args::try_parse_from(std::iter::once("clusterctl").chain(words.iter().copied()))
+    pub(super) fn parse(line: &str) -> Result<Args, clap::Error> {
+        super::parse(format!("clusterctl {line}").split_whitespace().map(Into::into).collect())
     }
 
     #[test]
@@ -413,6 +413,8 @@ mod tests {
             "drain node2",
             "drain node2 --reason fan --timeout 90s",
             "migrate 3 --to node2",
+            "migrate sim --to node2",
+            "explain sim.17",
             "undrain node2",
             "cordon node2 --reason fan",
             "uncordon node2",
@@ -449,23 +451,20 @@ mod tests {
             "top -d 0.5 -n 3",
             "version",
         ] {
-            let words: Vec<&str> = line.split(' ').collect();
-            assert!(parse(&words).is_ok(), "{line}");
+            assert!(parse(line).is_ok(), "{line}");
         }
     }
 
     #[test]
     fn what_is_refused() {
-        for line in ["", "run", "migrate 3. --to node2", "migrate 3.17", "ps -o xml", "drain"] {
-            let words: Vec<&str> = line.split(' ').filter(|word| !word.is_empty()).collect();
-            assert!(parse(&words).is_err(), "{line}");
+        for line in ["", "run", "migrate 3.0 --to node2", "migrate 3.17", "ps -o xml", "drain"] {
+            assert!(parse(line).is_err(), "{line}");
         }
     }
 
     #[test]
     fn contradicting_options_are_refused() {
         for line in [
-            "run --portable x",
             "run -d --checkpoint-every 0 x",
             "checkpoint 3 --stop",
             "service apply",
@@ -477,22 +476,20 @@ mod tests {
             "drain n --cancel --force",
             "drain n --timeout 1m --deadline 1m",
         ] {
-            assert!(parse(&line.split(' ').collect::<Vec<_>>()).is_err(), "{line}");
+            assert!(parse(line).is_err(), "{line}");
         }
     }
 
     #[test]
     fn trace_options_are_checked() {
-        for line in ["job trace 3 --interval 0", "run -d --trace t x", "run --trace-interval 1s x"]
-        {
-            assert!(parse(&line.split(' ').collect::<Vec<_>>()).is_err(), "{line}");
+        for line in ["job trace 3 --interval 0", "run --trace-interval 1s x"] {
+            assert!(parse(line).is_err(), "{line}");
         }
     }
 
     #[test]
     fn a_command_keeps_its_options() {
-        let Ok(Args { command: Command::Run(run), .. }) = parse(&["run", "ls", "-d", "--on"])
-        else {
+        let Ok(Args { command: Command::Run(run), .. }) = parse("run ls -d --on") else {
             panic!("no run")
         };
         assert!(!run.detach && run.on.is_none());

@@ -45,11 +45,11 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
         }
         Command::Job(command) => return job::run(args, command),
         Command::Files(it) => return crate::files::run(args, it),
-        Command::Migrate { process, to } => crate::migrate::run(args, *process, to)?,
+        Command::Migrate { process, to } => crate::migrate::run(args, process, to)?,
         Command::Checkpoint(it) => crate::checkpoint::save(args, it)?,
         Command::Restore(it) => crate::checkpoint::restore(args, it)?,
         Command::Explain { process } => {
-            match client::ask(args, &Request::Explain { process: *process })? {
+            match client::ask(args, &Request::Explain { process: job::process(args, process)? })? {
                 Reply::Explained(it) if args.output == Format::Json => output::json(&it)?,
                 Reply::Explained(it) => output::print(&text::explanation(&it))?,
                 other => return Err(odd(&other)),
@@ -58,7 +58,8 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
         Command::Balance { command } => crate::balance::run(args, command.as_ref())?,
         Command::Pin { process } | Command::Unpin { process } => {
             let pinned = matches!(args.command, Command::Pin { .. });
-            done(args, client::ask(args, &Request::Pin { process: *process, pinned })?)?;
+            let process = job::process(args, process)?;
+            done(args, client::ask(args, &Request::Pin { process, pinned })?)?;
         }
         Command::Cordon { node, reason } => {
             done(
@@ -66,7 +67,7 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
                 client::ask(args, &Request::Cordon { node: node.clone(), reason: reason.clone() })?,
             )?;
         }
-        Command::Uncordon { node } | Command::Undrain { node } => {
+        Command::Uncordon { node } => {
             done(args, client::ask(args, &Request::Undrain { node: node.clone() })?)?;
         }
         Command::Members(it) => crate::members::run(args, it)?,

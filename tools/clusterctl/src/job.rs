@@ -6,10 +6,10 @@ use crate::run::exit_status;
 use crate::terminal::room;
 use crate::{attach, client, lists, output, text};
 use holon_api::frame::Connection;
-use holon_api::id::JobRef;
+use holon_api::id::{JobRef, ProcessRef};
 use holon_api::request::{Reply, Request};
 use holon_api::rows::{JobMoved, JobRow, List};
-use holon_api::{ApiError, Code};
+use holon_api::{ApiError, Code, ProcessId};
 use std::path::{self, Path};
 use std::time::{Duration, Instant};
 
@@ -93,6 +93,11 @@ pub(crate) fn number(args: &Args, job: &JobRef) -> Result<u32, ApiError> {
         JobRef::Number(number) => Ok(*number),
         JobRef::Name(name) => named(&list(args, true, true)?.items, name, client::uid()),
     }
+}
+
+/// The process that a user means.
+pub(crate) fn process(args: &Args, process: &ProcessRef) -> Result<ProcessId, ApiError> {
+    Ok(ProcessId { job: number(args, &process.job)?, pid: process.pid })
 }
 
 /// The UID of a job, if that exists. The UIDs of a remote cluster mean nothing here.

@@ -37,7 +37,6 @@ mod trace;
 mod volume;
 mod wrapper;
 
-use clap::Parser;
 use holon_cli::clusterctl as args;
 use std::process::ExitCode;
 
@@ -46,8 +45,12 @@ fn main() -> ExitCode {
         return status;
     }
     complete::intercept();
-    let args = args::Args::parse();
-    match commands::execute(&args) {
+    let mut args = args::parse(std::env::args_os().collect()).unwrap_or_else(|it| it.exit());
+    let settled = match &mut args.command {
+        args::Command::Run(run) => run.settle(args.via.is_some()),
+        _ => Ok(()),
+    };
+    match settled.and_then(|()| commands::execute(&args)) {
         Ok(status) => ExitCode::from(status),
         Err(error) => {
             output::error(&args, &error);

@@ -3,10 +3,10 @@
 
 use crate::args::{Args, Format};
 use crate::commands::{odd, processes};
-use crate::{client, output, text};
-use holon_api::id::JobOrProcess;
+use crate::{client, job, output, text};
+use holon_api::id::{JobOrProcess, JobRef};
 use holon_api::request::{Reply, Request};
-use holon_api::rows::{List, Moved, ProcessRow, FILES_LEFT_BEHIND};
+use holon_api::rows::{JobRow, List, Moved, ProcessRow, FILES_LEFT_BEHIND};
 use holon_api::{ApiError, Code, ProcessId};
 
 /// Times that trees are looked for which a head's end has left behind.
@@ -14,12 +14,18 @@ const ROUNDS_MAX: u32 = 5;
 /// Times that the nodes are asked what runs there, until all answer.
 const ASKS_MAX: u32 = 3;
 
-pub(crate) fn run(args: &Args, what: JobOrProcess, to: &str) -> Result<(), ApiError> {
+pub(crate) fn run(args: &Args, what: &JobOrProcess, to: &str) -> Result<(), ApiError> {
     let is_json = args.output == Format::Json;
-    match what {
-        JobOrProcess::Process(process) if is_json => output::json(&tree(args, process, to)?),
-        JobOrProcess::Process(process) => tree(args, process, to).map(drop),
-        JobOrProcess::Job(number) => {
+    match disambiguate(what, || job::list(args, false, true).map(|it| it.items))? {
+        JobOrProcess::Process(process) => {
+            let moved = tree(args, job::process(args, &process)?, to)?;
+            if is_json {
+                output::json(&moved)?;
+            }
+            Ok(())
+        }
+        JobOrProcess::Job(job) => {
+            let number = job::number(args, &job)?;
             let mut work = Work::default();
             if let Err(error) = work.job(args, number, to) {
                 work.errors.push((None, error));
@@ -33,6 +39,20 @@ pub(crate) fn run(args: &Args, what: JobOrProcess, to: &str) -> Result<(), ApiEr
             verdict(number, is_any, errors.into_iter().map(|(_, error)| error).collect())
         }
     }
+}
+
+/// `sim.17` is a process of the job `sim`, unless a job that is running has that whole name.
+fn disambiguate(
+    what: &JobOrProcess,
+    running: impl FnOnce() -> Result<Vec<JobRow>, ApiError>,
+) -> Result<JobOrProcess, ApiError> {
+    let JobOrProcess::Job(JobRef::Name(name)) = what else { return Ok(what.clone()) };
+    Ok(match name.parse() {
+        Ok(process) if !running()?.iter().any(|row| row.name.as_ref() == Some(name)) => {
+            JobOrProcess::Process(process)
+        }
+        _ => what.clone(),
+    })
 }
 
 fn tree(args: &Args, process: ProcessId, to: &str) -> Result<Moved, ApiError> {
@@ -124,7 +144,7 @@ impl Work {
             total_us: moved.total_us,
         }));
         if args.output != Format::Json {
-            output::print(&crate::job::moved(&moved))?;
+            output::print(&job::moved(&moved))?;
         }
         Ok(())
     }
@@ -202,6 +222,17 @@ fn heads(args: &Args, job: u32, to: &str) -> Result<Option<Vec<ProcessRow>>, Api
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_with_a_dot_is_a_job_if_there_is_one() {
+        let is_job = |text: &str| {
+            let running = vec![JobRow { name: Some("v1.2".into()), ..JobRow::default() }];
+            let meant = disambiguate(&text.parse().expect("valid"), || Ok(running));
+            matches!(meant, Ok(JobOrProcess::Job(_)))
+        };
+        assert!(["3", "sim", "v1.2"].map(is_job) == [true; 3]);
+        assert!(["3.17", "sim.17", "v1.2.17"].map(is_job) == [false; 3]);
+    }
 
     #[test]
     fn an_orphan_is_found_away_from_home_too() {

@@ -39,7 +39,7 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs the command; its exit status.
 pub(crate) fn run(args: &Args, run: &RunArgs) -> Result<u8, ApiError> {
-    if service::is_meant(run) {
+    if run.is_service() {
         return service::run(args, run).map(|()| 0);
     }
     // Ctrl-C has to work while this waits for stdin.
@@ -78,7 +78,7 @@ fn attend(
     within: Option<u32>,
 ) -> Result<u8, ApiError> {
     let failed = |error: ApiError| error.with_code(Code::RunFailed);
-    let size = spec.terminal;
+    let (size, is_saved) = (spec.terminal, spec.checkpoint_every_ms.is_some());
     let request = match within {
         None => Request::Run(Box::new(spec)),
         Some(job) => Request::JobExec { job, spec: Box::new(spec) },
@@ -120,7 +120,7 @@ fn attend(
             return match end {
                 End::Detached(job) => {
                     output::print(&format!("{job}\n"))?;
-                    if run.may_leave || run.checkpoint_every.is_some() {
+                    if is_saved {
                         protect::wait(args, job);
                     }
                     Ok(0)
@@ -349,7 +349,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         true => run.tty.then(|| own_size().unwrap_or(UNATTENDED_SIZE)),
         false => wants_terminal(run.tty, ours).then(|| own_size().unwrap_or_default()),
     };
-    Ok(RunSpec {
+    let mut spec = RunSpec {
         argv: run.command.iter().map(|word| Arg::from(word.as_os_str())).collect(),
         env,
         cwd: Arg::from(cwd.as_os_str()),
@@ -363,7 +363,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         balance: (run.balance || run.no_balance).then_some(run.balance),
         name: run.name.clone(),
         resources: Resources { memory_bytes: run.memory, cpu_percent: run.cpus },
-        portable: run.portable || !run.carry.is_empty() || run.checkpoint_every.is_some(),
+        portable: run.portable,
         carry: run.carry.iter().map(|it| carried(it)).collect::<Result<_, _>>()?,
         checkpoint_every_ms: run.checkpoint_every,
         hold_output: run.hold_output,
@@ -375,7 +375,9 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         workspace: None,
         login: false,
         service: None,
-    })
+    };
+    spec.add_implied();
+    Ok(spec)
 }
 
 fn carried(directory: &std::path::Path) -> Result<Arg, ApiError> {

@@ -7,7 +7,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-use crate::args::{ApplyArgs, Args, Format, RunArgs, ServiceArgs, ServiceCommand, TargetArgs};
+use crate::args::{ApplyArgs, Args, Format, RunArgs, ServiceCommand, TargetArgs};
 use crate::commands::odd;
 use crate::{client, job, lists, output};
 use change::Change;
@@ -22,11 +22,6 @@ use settings::Settings;
 /// How often `apply` begins again because another update has come first.
 const ATTEMPTS: u32 = 10;
 const CANNOT_APPLY: &str = "cannot set up the service";
-
-/// Whether the command line has any option of a service.
-pub(crate) fn is_meant(run: &RunArgs) -> bool {
-    run.restart.and_then(settings::policy).is_some() || run.service != ServiceArgs::default()
-}
 
 /// Starts the service or replaces its settings, and prints its job number.
 pub(crate) fn run(args: &Args, flags: &RunArgs) -> Result<(), ApiError> {

@@ -5,122 +5,159 @@ use super::values::{cpu_percent, memory_bytes, period_ms, sample_ms, variable_or
 use super::TRACE_INTERVAL;
 use clap::{ArgAction, Args, ValueEnum};
 use holon_api::id::job_name;
+use holon_api::options::{self, RunOption};
 use holon_api::request::Restart;
+use holon_api::ApiError;
 use std::ffi::OsString;
 use std::path::PathBuf;
+
+const PLACEMENT: &str = "Placement and limits";
+const MOVING: &str = "Maintenance and failures";
 
 /// The arguments of `run`.
 #[derive(Args, Clone, Debug, Default)]
 pub struct RunArgs {
-    /// Name the job, so that the `job` commands accept NAME in place of its number
-    #[arg(long, value_parser = job_name)]
-    pub name: Option<String>,
-    /// Limit the job's memory on each node (for example 512M or 4G)
-    #[arg(long, value_name = "SIZE", value_parser = memory_bytes)]
-    pub memory: Option<u64>,
-    /// Limit the job's CPU time on each node to that of N CPUs (for example 2 or 0.5)
-    #[arg(long, value_name = "N", value_parser = cpu_percent)]
-    pub cpus: Option<u32>,
-    /// Let the job's home move, so that a drain can take the whole job off its node
-    ///
-    /// The job carries its working directory. It also sees the NFS mounts of its home, /usr, /opt
-    /// and /etc read-only, and a private /tmp, /var/tmp and /dev/shm, but not the rest of the disk.
-    #[arg(long, requires = "detach")]
-    pub portable: bool,
-    /// Take DIR along too when the job moves or is saved; implies --portable, and may be repeated
-    #[arg(long, value_name = "DIR", requires = "detach")]
-    pub carry: Vec<PathBuf>,
-    /// Save the job at this interval (for example 5m), so that it survives the loss of any one node
-    ///
-    /// The job continues from its last checkpoint, with its files as they were then. This implies
-    /// --portable, and needs three nodes.
-    #[arg(long, value_name = "TIME", value_parser = period_ms, requires = "detach")]
-    #[arg(conflicts_with_all = ["balance", "restart"])]
-    #[arg(default_value_if("tandem", "true", "1s"))]
-    #[arg(default_value_if("hold_output", "true", "10s"))]
-    pub checkpoint_every: Option<u64>,
-    /// Let `job logs` show output only once a checkpoint has it, so that a crash repeats nothing
-    ///
-    /// The default of --checkpoint-every is then 10s.
-    #[arg(long, requires = "detach", conflicts_with_all = ["balance", "restart", "tty"])]
-    pub hold_output: bool,
-    /// Save the job continuously, so that its connections survive the loss of its node
-    ///
-    /// Its output and the packets from its --addr wait until another node has the state that
-    /// produced them. This needs three nodes.
-    #[arg(long, requires = "detach", conflicts_with_all = ["balance", "restart", "tty"])]
-    pub tandem: bool,
-    /// Let the job run on a machine that lends itself to your account with `clusterctl lend`
-    ///
-    /// A lender can read and falsify the job and the files that it carries. The job has no network
-    /// and no NFS, even in the cluster. This implies --checkpoint-every, by default 1m.
-    #[arg(long, requires = "detach", conflicts_with_all = ["balance", "restart"])]
-    pub may_leave: bool,
-    /// Give the job its own IP address, which moves with its connections (for example 192.0.2.7/24)
-    ///
-    /// The job gets a network namespace with this address on the node's network. It is not
-    /// balanced, and moves only as a whole. May be given several times, for IPv4 and IPv6.
-    #[arg(long = "addr", value_name = "ADDRESS/PREFIX", conflicts_with = "balance")]
-    pub addresses: Vec<ipnet::IpNet>,
-    /// Use NODE as the job's home instead of this node
-    #[arg(long, value_name = "NODE")]
-    pub on: Option<String>,
-    /// When to start the job again [default: never, or always with --file]
-    #[arg(long, value_enum)]
-    pub restart: Option<RestartArg>,
-    /// Let the job's processes move to other nodes by themselves when their node is overloaded
-    ///
-    /// The default is set by the key "jobs" under [balance] in nodes.toml.
-    #[arg(long, overrides_with = "no_balance")]
-    pub balance: bool,
-    /// Move the job's processes only on request
-    #[arg(long, overrides_with = "balance")]
-    pub no_balance: bool,
-    /// Let nproc, Python, cargo and similar tools count the CPUs of one node, not of the cluster
-    ///
-    /// --cpus, --memory and --no-balance imply this. The default is set by the key
-    /// "cpu_count_factor" under [balance] in nodes.toml.
-    #[arg(long)]
-    pub node_cpus: bool,
-    /// Let checkpoints and drains take the job despite connections that leave it
-    ///
-    /// After a restore or a move of its home, the job finds these connections reset, as after a
-    /// network failure. Connections between its own processes are always kept.
-    #[arg(long)]
-    pub reset_connections: bool,
-    /// Run as this user, given by name or UID (root only)
-    #[arg(long, value_name = "USER")]
-    pub uid: Option<String>,
     /// Print the job number and return; output goes to /var/log/holon/job-N.out on the home node
     ///
     /// The log is limited to 16 MiB, or less if the user runs more than 16 jobs. Beyond that, older
     /// output is discarded.
     #[arg(short, long)]
     pub detach: bool,
+    /// Name the job, so that all commands accept NAME in place of its number
+    #[arg(long, value_parser = job_name)]
+    pub name: Option<String>,
     /// Start in DIR instead of the current directory
     #[arg(long, value_name = "DIR")]
     pub cwd: Option<PathBuf>,
     /// Further variables.
     #[command(flatten)]
     pub env: EnvArgs,
+    /// Run as this user, given by name or UID (root only)
+    #[arg(long, value_name = "USER")]
+    pub uid: Option<String>,
     /// Give the job a terminal even if stdin, stdout or stderr is not one
     ///
     /// With --detach, `clusterctl job attach` connects to that terminal.
     #[arg(short, long, action = ArgAction::SetTrue)]
     pub tty: bool,
     /// Write a timeline of the job to FILE from its start, as `clusterctl job trace` does
-    #[arg(long, value_name = "FILE", conflicts_with = "detach")]
+    #[arg(long, value_name = "FILE")]
     pub trace: Option<PathBuf>,
     /// The time between the samples of --trace, from 2ms to 10s
     #[arg(long, value_name = "TIME", default_value = TRACE_INTERVAL, value_parser = sample_ms)]
     #[arg(requires = "trace")]
     pub trace_interval: u64,
-    /// The options of a service.
-    #[command(flatten)]
-    pub service: ServiceArgs,
+    /// Use NODE as the job's home instead of this node
+    #[arg(long, value_name = "NODE", help_heading = PLACEMENT)]
+    pub on: Option<String>,
+    /// Limit the job's memory on each node (for example 512M or 4G)
+    #[arg(long, value_name = "SIZE", value_parser = memory_bytes, help_heading = PLACEMENT)]
+    pub memory: Option<u64>,
+    /// Limit the job's CPU time on each node to that of N CPUs (for example 2 or 0.5)
+    #[arg(long, value_name = "N", value_parser = cpu_percent, help_heading = PLACEMENT)]
+    pub cpus: Option<u32>,
+    /// Let the job's processes move to other nodes by themselves when their node is overloaded
+    ///
+    /// The default is set by the key "jobs" under [balance] in nodes.toml.
+    #[arg(long, overrides_with = "no_balance", help_heading = PLACEMENT)]
+    pub balance: bool,
+    /// Move the job's processes only on request
+    #[arg(long, overrides_with = "balance", help_heading = PLACEMENT)]
+    pub no_balance: bool,
+    /// Let nproc, Python, cargo and similar tools count the CPUs of one node, not of the cluster
+    ///
+    /// --cpus, --memory and --no-balance imply this. The default is set by the key
+    /// "cpu_count_factor" under [balance] in nodes.toml.
+    #[arg(long, help_heading = PLACEMENT)]
+    pub node_cpus: bool,
+    /// Let the job run on a machine that lends itself to your account with `clusterctl lend`
+    ///
+    /// A lender can read and falsify the job and the files that it carries. The job has no network
+    /// and no NFS, even in the cluster. This implies --checkpoint-every, by default 1m.
+    #[arg(long, help_heading = PLACEMENT)]
+    pub may_leave: bool,
+    /// Make the job independent of its home's disk, so that it can move to any node for good
+    ///
+    /// The job carries its working directory. It also sees the NFS mounts of its home, /usr, /opt
+    /// and /etc read-only, and a private /tmp, /var/tmp and /dev/shm, but not the rest of the disk.
+    /// This implies --detach.
+    #[arg(long, help_heading = MOVING)]
+    pub portable: bool,
+    /// Take DIR along too when the job moves or is saved; implies --portable, and may be repeated
+    #[arg(long, value_name = "DIR", help_heading = MOVING)]
+    pub carry: Vec<PathBuf>,
+    /// Give the job its own IP address, which moves with its connections (for example 192.0.2.7/24)
+    ///
+    /// The job gets a network namespace with this address on the node's network. It is not
+    /// balanced, and moves only as a whole. May be given several times, for IPv4 and IPv6.
+    #[arg(long = "addr", value_name = "ADDRESS/PREFIX", help_heading = MOVING)]
+    pub addresses: Vec<ipnet::IpNet>,
+    /// Let checkpoints and drains take the job despite connections that leave it
+    ///
+    /// After a restore or a move of its home, the job finds these connections reset, as after a
+    /// network failure. Connections between its own processes are always kept.
+    #[arg(long, help_heading = MOVING)]
+    pub reset_connections: bool,
+    /// When to start the job again [default: never, or always with --file]
+    #[arg(long, value_enum, help_heading = MOVING)]
+    pub restart: Option<RestartArg>,
+    /// Save the job at this interval (for example 5m), so that it survives the loss of any one node
+    ///
+    /// The job continues from its last checkpoint, with its files as they were then. This implies
+    /// --portable, and needs three nodes.
+    #[arg(long, value_name = "TIME", value_parser = period_ms, help_heading = MOVING)]
+    pub checkpoint_every: Option<u64>,
+    /// Let `job logs` show output only once a checkpoint has it, so that a crash repeats nothing
+    ///
+    /// This implies --checkpoint-every, by default 10s.
+    #[arg(long, help_heading = MOVING)]
+    pub hold_output: bool,
+    /// Save the job continuously, so that its connections survive the loss of its node
+    ///
+    /// Its output and the packets from its --addr wait until another node has the state that
+    /// produced them. This implies --hold-output, and --checkpoint-every, by default 1s.
+    #[arg(long, help_heading = MOVING)]
+    pub tandem: bool,
     /// The command and its arguments
     #[arg(required_unless_present = "file", trailing_var_arg = true, value_name = "CMD")]
     pub command: Vec<OsString>,
+    /// The options of a service.
+    #[command(flatten, next_help_heading = "Services")]
+    pub service: ServiceArgs,
+}
+
+impl RunArgs {
+    /// Whether the user has asked for a service. None of its other options makes a job one.
+    pub fn is_service(&self) -> bool {
+        let is_policy = |it| matches!(it, RestartArg::Always | RestartArg::OnFailure);
+        self.restart.map_or(self.service.file.is_some(), is_policy)
+    }
+
+    /// Checks that the options combine, and detaches the job if one of them implies that.
+    pub fn settle(&mut self, is_via: bool) -> Result<(), ApiError> {
+        let is_service = self.is_service();
+        let all = [
+            (RunOption::Service, is_service),
+            (RunOption::ServiceSetting, self.service != ServiceArgs::default()),
+            (RunOption::MayLeave, self.may_leave),
+            (RunOption::Tandem, self.tandem),
+            (RunOption::HoldOutput, self.hold_output),
+            (RunOption::CheckpointEvery, self.checkpoint_every.is_some()),
+            (RunOption::Carry, !self.carry.is_empty()),
+            (RunOption::Portable, self.portable),
+            (RunOption::Detach, self.detach),
+            (RunOption::RestartNever, self.restart == Some(RestartArg::Never)),
+            (RunOption::Addr, !self.addresses.is_empty()),
+            (RunOption::Balance, self.balance && !is_service),
+            (RunOption::Tty, self.tty),
+            (RunOption::Trace, self.trace.is_some()),
+            (RunOption::On, self.on.is_some()),
+            (RunOption::Via, is_via && !is_service),
+        ];
+        let given: Vec<_> = all.into_iter().filter_map(|(it, is)| is.then_some(it)).collect();
+        self.detach = given.iter().any(|it| it.implies(RunOption::Detach));
+        options::check(&given)
+    }
 }
 
 /// The options that set variables.
@@ -157,5 +194,72 @@ impl From<RestartArg> for Restart {
             RestartArg::Never => Self::Never,
             RestartArg::Exec | RestartArg::OnFailure | RestartArg::Always => Self::Exec,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{tests::parse, Command};
+    use super::*;
+
+    const SAVED: [&str; 4] = ["--checkpoint-every 5m", "--hold-output", "--tandem", "--may-leave"];
+    const SERVICES: [&str; 3] = ["-f s.toml", "--restart always", "--restart on-failure"];
+    const ADDR: &str = "--addr 192.0.2.7/24";
+
+    fn settled(options: &str) -> Result<RunArgs, ApiError> {
+        let args = parse(&format!("run {options} true")).expect("valid");
+        let Command::Run(mut run) = args.command else { panic!("not run") };
+        run.settle(args.via.is_some()).map(|()| *run)
+    }
+
+    #[test]
+    fn options_that_need_a_detached_job_imply_it() {
+        for options in SAVED.into_iter().chain(["--portable", "--carry a"]) {
+            assert!(settled(options).is_ok_and(|it| it.detach && !it.is_service()), "{options}");
+        }
+        for options in ["--restart exec", "--env A=1", "-t", "--name a", ADDR] {
+            assert!(settled(options).is_ok_and(|it| !it.detach && !it.is_service()), "{options}");
+        }
+    }
+
+    #[test]
+    fn exactly_these_pairs_are_refused() {
+        let portable = [&SAVED[..], &["--portable", "--carry a"]].concat();
+        let refused: [(&[&str], &[&str]); 10] = [
+            (&SAVED, &["--balance", "--restart never"]),
+            (&SERVICES, &SAVED),
+            (&SERVICES, &["--carry a", "-t", "--trace t"]),
+            (&["-f s.toml"], &["--restart never", "--restart exec"]),
+            (&["--may-leave"], &[ADDR, "--hold-output", "--tandem"]),
+            (&SAVED[1..], &["-t"]),
+            (&[ADDR], &["--balance"]),
+            (&["--via lab"], &["--on n"]),
+            (&portable, &["--trace t"]),
+            (&["-d"], &["--trace t"]),
+        ];
+        let is_listed = |a, b| refused.iter().any(|it| it.0.contains(&a) && it.1.contains(&b));
+        let others = ["-d", "-t", "--trace t", "--balance", "--no-balance", "--on n", "--via lab"];
+        let more = [ADDR, "--env A=1", "--restart never", "--restart exec"];
+        let all = [&portable[..], &SERVICES, &others, &more].concat();
+        for (index, a) in all.iter().enumerate() {
+            let is_same_option = |b: &str| a.split(' ').next() == b.split(' ').next();
+            for b in all[..index].iter().filter(|b| !is_same_option(b)) {
+                let result = settled(&format!("{a} {b}"));
+                assert_eq!(result.is_err(), is_listed(*a, *b) || is_listed(*b, *a), "{a} {b}");
+                let is_asked_for = SERVICES.contains(a) || SERVICES.contains(b);
+                assert!(result.ok().is_none_or(|it| it.is_service() == is_asked_for), "{a} {b}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_setting_of_a_service_does_not_create_one() {
+        for options in
+            ["--volume pg", "--health-cmd ping", "-d --no-wait", "--restart exec --with a"]
+        {
+            let error = settled(options).expect_err(options);
+            assert!(error.fix.contains("--restart always"), "{error:?}");
+        }
+        assert!(settled(&format!("--restart always --balance {ADDR} --via lab --on n")).is_ok());
     }
 }

@@ -1,7 +1,7 @@
 //! What a command line and its files say about a service.
 
 use super::file::{Lines, ServiceFile};
-use super::settings::{policy, Settings};
+use super::settings::Settings;
 use super::{usage, CANNOT_APPLY};
 use crate::args::{ApplyArgs, RunArgs};
 use crate::env::{self, Variable};
@@ -33,14 +33,6 @@ impl Change {
 
     /// The request of `run`, which keeps nothing of earlier settings.
     pub(super) fn for_run(&self) -> Result<(RunSpec, Lines), ApiError> {
-        if !self.flags.restart.map_or(self.file.is_some(), |it| policy(it).is_some()) {
-            let fix = "use --restart always or --restart on-failure";
-            return Err(usage("some of the options are only for services", fix));
-        }
-        if self.flags.trace.is_some() {
-            let why = "--trace needs a job in the foreground";
-            return Err(usage(why, "use `clusterctl job trace`"));
-        }
         let mut settings = Settings::new(&self.flags)?;
         let lines = self.set_keys(&mut settings)?;
         settings.set_variables(self.variables.clone());

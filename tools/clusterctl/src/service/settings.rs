@@ -59,8 +59,7 @@ fn set_list<T: Clone>(setting: &mut Vec<T>, flag: &[T]) {
 
 impl Settings {
     /// The settings of a new service. They take nothing from the caller's shell but the resource
-    /// limits, so that the same file means the same service whoever runs it. They include the
-    /// flags that no service may have, which the daemon then refuses.
+    /// limits, so that the same file means the same service whoever runs it.
     pub(super) fn new(flags: &RunArgs) -> Result<Self, ApiError> {
         let (restart, cwd) = (Some(RestartArg::Always), Some("/".into()));
         let flags = RunArgs { restart, cwd, detach: true, balance: false, ..flags.clone() };

@@ -36,8 +36,9 @@ fn with_change<T>(mut flags: RunArgs, content: Option<&[u8]>, work: impl Fn(Chan
 }
 
 fn request(flags: &str, file: Option<&[u8]>) -> Result<RunSpec, ApiError> {
-    let Command::Run(run) = command(&format!("run {flags}")) else { panic!("not run") };
-    assert!(is_meant(&run));
+    let Command::Run(mut run) = command(&format!("run {flags}")) else { panic!("not run") };
+    run.settle(false)?;
+    assert!(run.is_service());
     with_change(*run, file, |it| Ok(it.for_run()?.0))
 }
 

@@ -40,11 +40,8 @@ pub(crate) fn check(jobs: &Jobs, spec: &RunSpec, uid: u32) -> Result<(), ApiErro
     if spec.addresses.is_empty() {
         return Ok(());
     }
-    if spec.balance == Some(true) || spec.addresses.len() > ADDRESSES_MAX {
-        return Err(refused(format!(
-            "a job with its own address cannot be balanced, or have more than {ADDRESSES_MAX} \
-             addresses"
-        )));
+    if spec.addresses.len() > ADDRESSES_MAX {
+        return Err(refused(format!("a job can have at most {ADDRESSES_MAX} addresses")));
     }
     let config = &jobs.node.config;
     let uid = spec.service.as_ref().map_or(uid, |it| it.started_by);

@@ -24,7 +24,6 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
-const DEFAULT_INTERVAL_MS: u64 = 60_000;
 const UNDELIVERED_MAX: usize = 64;
 /// These keep the reports of lenders within one reply between daemons.
 const ROWS_MAX: usize = 256;
@@ -33,24 +32,14 @@ const TEXT_LEN_MAX: usize = 300;
 /// Bounds a reported size or time, so that sums of them cannot overflow.
 const AMOUNT_MAX: u64 = 1 << 46;
 
-/// Checks a request with `--may-leave`, and sets the options that it implies.
-pub(crate) fn admit(spec: &mut RunSpec, account: &Account) -> Result<(), ApiError> {
-    if !spec.may_leave {
+/// Refuses a job of root with `--may-leave`.
+pub(super) fn admit(spec: &RunSpec, account: &Account) -> Result<(), ApiError> {
+    if !spec.may_leave || account.uid != 0 {
         return Ok(());
     }
-    let (why, fix) = if account.uid == 0 {
-        ("a lender could make a job of root run any code", "choose another user with --uid")
-    } else if !spec.addresses.is_empty() || spec.tandem {
-        ("a job with --may-leave has no network", "leave out --addr and --tandem")
-    } else if spec.hold_output {
-        ("the output of a job with --may-leave cannot be held", "leave out --hold-output")
-    } else if spec.terminal.is_some() {
-        ("a job with --may-leave cannot have a terminal", "leave out --tty")
-    } else {
-        spec.checkpoint_every_ms.get_or_insert(DEFAULT_INTERVAL_MS);
-        return Ok(());
-    };
-    Err(ApiError::new(Code::RunFailed, "cannot start the job", why).fix(fix))
+    let why = "a lender could make a job of root run any code";
+    Err(ApiError::new(Code::RunFailed, "cannot start the job", why)
+        .fix("choose another user with --uid"))
 }
 
 /// Refuses a new job with `--may-leave` that would carry one of these directories to a lender.
@@ -246,10 +235,9 @@ mod tests {
 
     #[test]
     fn a_job_of_root_may_not_leave() {
-        let mut spec = RunSpec { may_leave: true, ..RunSpec::default() };
-        assert!(admit(&mut spec, &account("root").expect("everywhere")).is_err());
-        admit(&mut spec, &account("nobody").expect("everywhere")).expect("admitted");
-        assert_eq!(spec.checkpoint_every_ms, Some(DEFAULT_INTERVAL_MS));
+        let spec = RunSpec { may_leave: true, ..RunSpec::default() };
+        assert!(admit(&spec, &account("root").expect("everywhere")).is_err());
+        admit(&spec, &account("nobody").expect("everywhere")).expect("admitted");
     }
 
     #[test]

@@ -4,9 +4,9 @@ use crate::cluster::agreement;
 use crate::cluster::record::JobRecord;
 use crate::cluster::service::check_order;
 use crate::host::users::Account;
-use crate::job::lifecycle::start::cant;
+use crate::job::lifecycle::start::{cant, settle_options};
 use crate::job::{address, Jobs};
-use holon_api::request::{Restart, RunSpec};
+use holon_api::request::RunSpec;
 use holon_api::service::{check_scratch, ServiceSpec, Setting, FAILURES, TIME_MS};
 use holon_api::ApiError;
 
@@ -28,21 +28,14 @@ pub(crate) fn admit(jobs: &Jobs, spec: &mut RunSpec, account: &Account) -> Resul
 
 /// Checks a request for a service, and sets the options that it implies.
 pub(crate) fn prepare(jobs: &Jobs, spec: &mut RunSpec, account: &Account) -> Result<(), ApiError> {
+    settle_options(spec)?;
     let Some(settings) = &spec.service else { return Ok(()) };
-    if !spec.carry.is_empty() || spec.checkpoint_every_ms.is_some() {
-        return Err(cant("a service cannot carry directories or have checkpoints")
-            .fix("keep its data on a volume"));
-    }
-    if spec.terminal.is_some() || spec.login {
-        return Err(cant("a service cannot have a terminal").fix("leave out --tty"));
-    }
     if !serde_json::to_vec(&*spec).is_ok_and(|json| json.len() <= SPEC_LEN_MAX) {
         return Err(cant(format!("its settings exceed {} KiB", SPEC_LEN_MAX >> 10))
             .fix("put long scripts into files"));
     }
     check_settings(settings)?;
     agreement::require(&jobs.cluster)?;
-    (spec.portable, spec.detach, spec.restart) = (true, true, Restart::Exec);
     // This has `HOME` and `USER` set, which a service does not inherit.
     spec.uid = Some(account.uid.to_string());
     Ok(())

@@ -5,7 +5,7 @@ use crate::args::{Args, Command, ExecArgs, JobCommand, NodeCommand, RunArgs};
 use crate::commands::done;
 use crate::ssh::tunnel::protocol::{Order, Origin};
 use crate::ssh::tunnel::Session;
-use crate::{client, env, job, output, run, service, table};
+use crate::{client, env, job, output, run, table};
 use holon_api::request::{Reply, Request};
 use holon_api::{ApiError, Code};
 use holon_workspace::OutsideRepository;
@@ -18,7 +18,7 @@ pub(crate) fn intercept(args: &Args) -> Result<Option<u8>, ApiError> {
     let Some(destination) = args.via.as_deref() else { return Ok(None) };
     let connect = || Session::open(destination).map(client::redirect);
     match &args.command {
-        Command::Run(flags) if service::is_meant(flags) => connect().map(|_| None),
+        Command::Run(flags) if flags.is_service() => connect().map(|_| None),
         Command::Run(flags) => {
             let mut flags = RunArgs::clone(flags);
             let variables = env::of_flags(&std::mem::take(&mut flags.env))?;
@@ -77,10 +77,6 @@ fn borrow(
 ) -> Result<u8, ApiError> {
     let cant =
         |why: &dyn std::fmt::Display| ApiError::new(Code::RunFailed, "cannot start the job", why);
-    if flags.on.is_some() {
-        return Err(cant(&"with --via, its home is the node that receives its files")
-            .fix("leave out --on, and name that node in --via"));
-    }
     let directory = std::env::current_dir().map_err(|it| cant(&it))?;
     holon_workspace::check(&directory).map_err(|it| cant(&it))?;
     let session = client::redirect(Session::open(destination).map_err(run_failed)?);

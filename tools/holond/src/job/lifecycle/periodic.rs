@@ -4,7 +4,7 @@ use super::rivals;
 use super::start::{cant, check_not_cordoned};
 use crate::cluster::record::JobRecord;
 use crate::job::Jobs;
-use holon_api::request::{Restart, RunSpec};
+use holon_api::request::RunSpec;
 use holon_api::ApiError;
 
 /// The daemon looks for due checkpoints once a second.
@@ -12,30 +12,14 @@ const INTERVAL_MS_MIN: u64 = 1000;
 /// The first cluster version that fences and restores a job whose command has exited.
 const SURVIVOR_VERSION_MIN: u32 = 10;
 
-/// Checks a request for periodic checkpoints, and sets the options that it implies.
-pub(crate) fn admit(jobs: &Jobs, spec: &mut RunSpec) -> Result<(), ApiError> {
-    admit_held(spec)?;
+/// Checks a request for periodic checkpoints.
+pub(crate) fn admit(jobs: &Jobs, spec: &RunSpec) -> Result<(), ApiError> {
     let Some(interval_ms) = spec.checkpoint_every_ms else { return Ok(()) };
     if interval_ms < INTERVAL_MS_MIN {
         return Err(cant("the interval of --checkpoint-every must be at least 1s"));
     }
-    if !spec.detach {
-        return Err(cant("a job with periodic checkpoints must be detached").fix("add --detach"));
-    }
     if jobs.node.device.is_none() {
         return Err(cant(format!("checkpoints need the module: {}", jobs.node.module_problem)));
-    }
-    (spec.portable, spec.restart) = (true, Restart::Exec);
-    Ok(())
-}
-
-fn admit_held(spec: &mut RunSpec) -> Result<(), ApiError> {
-    spec.hold_output |= spec.tandem;
-    if spec.hold_output && spec.checkpoint_every_ms.is_none() {
-        return Err(cant("only checkpoints release held output").fix("add --checkpoint-every"));
-    }
-    if spec.hold_output && spec.terminal.is_some() {
-        return Err(cant("the output of a terminal cannot be held").fix("leave out --tty"));
     }
     Ok(())
 }

@@ -79,10 +79,15 @@ pub(crate) fn admit(
     mut spec: RunSpec,
     account: &Account,
 ) -> Result<RunSpec, ApiError> {
-    crate::job::lent::admit(&mut spec, account)?;
+    let is_attended = !spec.detach;
+    settle_options(&mut spec)?;
+    // Its client would wait for output that never comes.
+    if is_attended && spec.detach {
+        return Err(cant("a portable job must be detached"));
+    }
+    crate::job::lent::admit(&spec, account)?;
     jobs.supervisor().admit(&mut spec, account)?;
-    periodic::admit(jobs, &mut spec)?;
-    check(&spec)?;
+    periodic::admit(jobs, &spec)?;
     check_not_cordoned(jobs)?;
     address::check(jobs, &spec, account.uid)?;
     let new = record(jobs, 0, &spec, account);
@@ -152,12 +157,12 @@ fn check_unique(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
     address::check_unused(jobs, record.job, &record.addresses)
 }
 
-/// Checks what `clusterctl` has checked too, because any user can send a request.
-fn check(spec: &RunSpec) -> Result<(), ApiError> {
+/// Checks what `clusterctl` has checked too, because any user can send a request, and adds the
+/// options that others imply.
+pub(crate) fn settle_options(spec: &mut RunSpec) -> Result<(), ApiError> {
     spec.name.as_deref().map(holon_api::id::job_name).transpose().map_err(cant)?;
-    if spec.portable && !spec.detach {
-        return Err(cant("a portable job must be detached"));
-    }
+    holon_api::options::check(&spec.options()).map_err(|it| it.with_code(Code::RunFailed))?;
+    spec.add_implied();
     Ok(())
 }
 
