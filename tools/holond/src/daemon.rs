@@ -12,7 +12,7 @@ use crate::balance::Balance;
 use crate::checkpoint::Checkpoints;
 use crate::cluster::nodes::{cordons, vitals};
 use crate::cluster::table::store::{self, STATE_DIR};
-use crate::cluster::{agreement, membership, Cluster};
+use crate::cluster::{agreement, membership, upkeep, Cluster};
 use crate::config::{self, Config};
 use crate::drain::operation::Drains;
 use crate::home_move::HomeMoves;
@@ -183,7 +183,7 @@ pub fn run() -> Result<()> {
 
 /// Starts the threads that need no module, and serves clients.
 fn serve(daemon: &Arc<Daemon>) -> Result<()> {
-    agreement::start(&daemon.cluster)?;
+    upkeep::start(&daemon.cluster)?;
     vitals::start(&daemon.cluster)?;
     crate::service::notify::start(&daemon.cluster)?;
     daemon.members.start()?;

@@ -3,8 +3,8 @@
 
 mod meter;
 
+use crate::cluster::condition;
 use crate::cluster::failover::siting::{self, Offer, OfferServices, Site};
-use crate::cluster::nodes::condition;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::service::{check_paths, Problem};

@@ -3,12 +3,11 @@
 //! A cluster that was upgraded from release 0.1.0 has no log until [`found`] creates it.
 //! `docs/internals/cluster.md` explains the protocol.
 
-mod founding;
+pub(super) mod founding;
 pub(crate) mod grants;
 mod replica;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 
 use super::Cluster;
 use crossbeam_channel::Receiver;
@@ -23,7 +22,6 @@ pub(super) use replica::{register, update_voters};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-pub(crate) use upkeep::start;
 
 /// The timeout of an entry, which may have to wait for a leader's failure and for an election.
 const COMMIT_TIME: Duration = Duration::from_secs(10);
@@ -97,7 +95,7 @@ pub(super) fn peer_changed(cluster: &Cluster, slot: u32) {
     cluster.agreement.replica.notify();
 }
 
-fn raft(cluster: &Cluster) -> Result<&Log, ApiError> {
+pub(super) fn raft(cluster: &Cluster) -> Result<&Log, ApiError> {
     cluster.agreement.log.get().ok_or_else(|| unavailable("holond is still starting"))
 }
 
@@ -125,6 +123,6 @@ fn wait_until_open(cluster: &Cluster, limit: Duration) -> bool {
     is_open(cluster)
 }
 
-fn unavailable(why: impl std::fmt::Display) -> ApiError {
+pub(super) fn unavailable(why: impl std::fmt::Display) -> ApiError {
     ApiError::new(Code::Failure, UNAVAILABLE, why).fix("see `clusterctl status`")
 }

@@ -1,7 +1,7 @@
 //! How the rest of the daemon learns of changes to the agreed state.
 
-use super::failover::verdict::DeathNotice;
 use super::record::JobRecord;
+use serde::{Deserialize, Serialize};
 
 /// Runs of a job that have ended, or were replaced by a run on another home.
 pub(crate) struct Superseded {
@@ -12,6 +12,15 @@ pub(crate) struct Superseded {
     pub(crate) home: u32,
     /// Whether this node was the home before.
     pub(crate) was_ours: bool,
+}
+
+/// The notice that one module incarnation has declared another dead.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DeathNotice {
+    /// The sender's incarnation.
+    pub(crate) mine: [u8; 16],
+    /// The incarnation that was declared dead.
+    pub(crate) yours: [u8; 16],
 }
 
 /// Acts on the cluster's decisions, so that this module need not know about processes and clients.

@@ -3,7 +3,7 @@
 use super::simulation::{set, Cluster};
 use super::*;
 use crate::cluster::membership::persist::AHEAD;
-use crate::cluster::nodes::peers::{self, Hello};
+use crate::cluster::peers::{self, Hello};
 use crate::rpc::decode_reply;
 
 #[test]

@@ -6,22 +6,25 @@
 
 pub(crate) mod agreement;
 pub(crate) mod calls;
+pub(crate) mod condition;
 pub(crate) mod failover;
+mod handlers;
 pub(crate) mod listener;
 pub(crate) mod membership;
 pub(crate) mod nodes;
+pub(crate) mod peers;
 pub(crate) mod record;
 pub(crate) mod requests;
 pub(crate) mod service;
 pub(crate) mod state;
 pub(crate) mod table;
+pub(crate) mod upkeep;
 mod votes;
 
 use crate::node::Node;
 use crate::rpc::{Handlers, Transport};
 use failover::{lease, siting};
 use listener::Listener;
-use nodes::condition;
 use parking_lot::Mutex;
 use state::State;
 use std::sync::{Arc, OnceLock};
@@ -69,7 +72,7 @@ impl Cluster {
             #[cfg(test)]
             fake_peers: OnceLock::new(),
         });
-        requests::register(&cluster);
+        handlers::register(&cluster);
         agreement::register(&cluster);
         lease::register(&cluster);
         condition::register(&cluster);

@@ -2,7 +2,6 @@
 
 pub(crate) mod merge;
 pub(crate) mod number;
-pub(crate) mod reconcile;
 pub(crate) mod store;
 
 use super::record::{JobRecord, JobState};

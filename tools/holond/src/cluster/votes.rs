@@ -4,9 +4,9 @@
 //! record. Of two concurrent candidates at most one succeeds, and a later one meets a node that has
 //! the record.
 
-use super::failover::lease::unaware;
+use super::failover::lease::FENCE_TIME;
 use super::membership::Sets;
-use super::nodes::peers::FENCE_TIME;
+use super::nodes::unaware;
 use super::record::checkpoints::Stored;
 use super::record::{JobRecord, JobState};
 use super::requests::{AcceptRun, GetVote};

@@ -14,8 +14,8 @@ mod quorum;
 mod results;
 mod run;
 
+use crate::cluster::nodes::cordons::SetCordon;
 use crate::cluster::nodes::cordons::{self, CordonUpdate};
-use crate::cluster::requests::SetCordon;
 use crate::cluster::Cluster;
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::EventRow;

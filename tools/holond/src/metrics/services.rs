@@ -1,7 +1,7 @@
 //! The metrics of services and mirrors. Every node reports all of them, so that their series do not
 //! disappear with a node.
 
-use crate::cluster::nodes::condition;
+use crate::cluster::condition;
 use crate::cluster::Cluster;
 use crate::service::notify;
 use holon_api::id::job_name;

@@ -8,7 +8,7 @@ use super::outcome::MoveError;
 use super::requests::Migrate;
 use super::{tree, Migrator};
 use crate::cluster::nodes::load;
-use crate::cluster::requests::GetLoad;
+use crate::cluster::nodes::load::GetLoad;
 use crate::cluster::Cluster;
 use crate::rpc::{CallError, QUERY_TIME};
 use holon_api::rows::Moved;

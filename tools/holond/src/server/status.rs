@@ -3,11 +3,11 @@
 mod services;
 
 use super::Api;
-use crate::cluster::failover::lease::unaware;
-use crate::cluster::nodes::condition::GetCondition;
+use crate::cluster::condition::GetCondition;
 use crate::cluster::nodes::cordons::CordonUpdate;
+use crate::cluster::nodes::load::GetLoad;
+use crate::cluster::nodes::unaware;
 use crate::cluster::record::checkpoints::unprotected;
-use crate::cluster::requests::GetLoad;
 use crate::config::differences;
 use crate::job::list;
 use crate::rpc::QUERY_TIME;

@@ -1,7 +1,7 @@
 //! Applies the verdict that a node is dead to remote memory, and logs which processes lost pages.
 
 use super::blast;
-use crate::cluster::failover::verdict::DeathNotice;
+use crate::cluster::listener::DeathNotice;
 use crate::job::Jobs;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;

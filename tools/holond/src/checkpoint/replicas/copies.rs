@@ -4,9 +4,9 @@
 use super::disk::{self, Output};
 use crate::checkpoint_file::{Commit, Format, Reader, Sink};
 use crate::cluster::nodes::load::time_for_memory;
+use crate::cluster::nodes::load::GetLoad;
 use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::JobState;
-use crate::cluster::requests::GetLoad;
 use crate::cluster::Cluster;
 use crate::job_files::blocked::refusal;
 use crate::job_files::Progress;

@@ -68,7 +68,7 @@ fn seal(cluster: &Cluster) {
 }
 
 /// Keeps this node sealed even if its log is discarded later.
-pub(super) fn store_seal(cluster: &Cluster) {
+pub(crate) fn store_seal(cluster: &Cluster) {
     let dir = &cluster.node.state_dir;
     if !std::fs::read(dir.join(STAGE)).is_ok_and(|stage| stage == SEALED) {
         match store::put(dir, STAGE, SEALED) {
@@ -123,7 +123,7 @@ pub(crate) fn found(cluster: &Cluster) -> Result<(), ApiError> {
 }
 
 /// Creates the log of a new cluster with a hand-written `nodes.toml`, on its first node.
-pub(super) fn create_if_new(cluster: &Cluster) -> Result<(), ApiError> {
+pub(crate) fn create_if_new(cluster: &Cluster) -> Result<(), ApiError> {
     let is_due = {
         let (membership, own) = (&cluster.state().membership, cluster.node.own());
         is_new(cluster)
@@ -166,7 +166,7 @@ fn create(cluster: &Cluster) -> Result<(), ApiError> {
 }
 
 /// On the leader, imports the decisions of the old protocol once there can be no further one.
-pub(super) fn import(cluster: &Cluster) -> Result<(), ApiError> {
+pub(crate) fn import(cluster: &Cluster) -> Result<(), ApiError> {
     let (records, last_job) = {
         let state = cluster.state();
         let sealed = state.membership.reports.iter().filter(|(_, report)| report.is_sealed);

@@ -164,7 +164,7 @@ pub(crate) fn claim(cluster: &Cluster, after: Position, record: &JobRecord) -> b
 
 /// Enters the jobs that this home has started or received, or has kept after a failed move. The
 /// leader also enters the end of each job. Returns false if that has to be repeated.
-pub(super) fn record_changes(cluster: &Cluster, is_leader: bool) -> bool {
+pub(crate) fn record_changes(cluster: &Cluster, is_leader: bool) -> bool {
     let is_due = |record: &JobRecord, grant: Option<&Grant>| {
         let grant = grant.filter(|it| it.at.started >= record.started);
         if has_ended(record) {
@@ -192,7 +192,7 @@ pub(super) fn record_changes(cluster: &Cluster, is_leader: bool) -> bool {
 }
 
 /// Drops the grants of ended jobs that have left the job table.
-pub(super) fn forget_old(cluster: &Cluster) -> Result<(), ApiError> {
+pub(crate) fn forget_old(cluster: &Cluster) -> Result<(), ApiError> {
     let old: Vec<Entry> = {
         let state = cluster.state();
         let is_old = |(job, grant): &(u32, &Grant)| match state.jobs.get(*job) {

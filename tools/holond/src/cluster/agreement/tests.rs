@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::cluster::failover::takeover::{self, Unclaimed};
-use crate::cluster::nodes::peers;
+use crate::cluster::peers;
 use crate::cluster::record::checkpoints::Stored;
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::number;
-use crate::cluster::{membership, votes};
+use crate::cluster::{membership, upkeep, votes};
 use crate::rpc::{CallError, Envelope};
 use holon_api::request::Restart;
 use parking_lot::Mutex;

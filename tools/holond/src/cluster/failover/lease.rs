@@ -2,9 +2,8 @@
 //! node's lease has lapsed. See `docs/internals/cluster.md`.
 
 pub(crate) mod eviction;
-pub(crate) mod unaware;
 
-use crate::cluster::nodes::peers::FENCE_TIME;
+use crate::cluster::nodes::unaware;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::Cluster;
 use crate::kernel::lease::{Heard, Status};
@@ -18,6 +17,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// The transport's timeout for a silent peer, and its heartbeat interval.
+const SILENCE_TIME: Duration = Duration::from_millis(netproto::config::SILENCE.as_ms());
+const HEARTBEAT_TIME: Duration = Duration::from_millis(netproto::config::HEARTBEAT.as_ms());
+/// How long a node takes to kill its restartable jobs once it has lost the quorum.
+const KILL_TIME: Duration = Duration::from_millis(1800);
+/// After this time, a node that we see as down has noticed the disconnect too and has fenced its
+/// jobs. It may have received our heartbeats until the moment we timed it out.
+pub(crate) const FENCE_TIME: Duration =
+    SILENCE_TIME.saturating_add(HEARTBEAT_TIME).saturating_add(KILL_TIME);
 /// By how much the last datagrams of a failed node to different voters can be apart.
 const SPREAD_TIME: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);

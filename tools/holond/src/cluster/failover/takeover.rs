@@ -10,16 +10,14 @@
 //! The new home collects the evidence itself, and starts the command only when the log has granted
 //! it the run. A cluster that has no log yet holds [`votes`] instead.
 
-use super::lease::{self, Reach};
-use super::{evidence, siting};
+use super::lease::{self, Reach, FENCE_TIME};
+use super::{evidence, reconcile, siting};
 use crate::cluster::agreement;
 use crate::cluster::agreement::grants::{self, is_revoked};
-use crate::cluster::nodes::peers::FENCE_TIME;
 use crate::cluster::nodes::{load, vitals};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ResumeJob, Resumption, TakeOver, UpdateJobs};
 use crate::cluster::state::State;
-use crate::cluster::table::reconcile;
 use crate::cluster::{service, votes, Cluster};
 use crate::host::tasks;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};

@@ -9,13 +9,23 @@
 //! declares the notifier dead in turn. Otherwise it would keep pages that are never requested, and
 //! its processes would wait for pages that were freed.
 
-use crate::cluster::requests::DownFor;
+use crate::cluster::listener::DeathNotice;
+use crate::cluster::membership::Sets;
 use crate::cluster::Cluster;
 use crate::host::tasks;
-use crate::rpc::{CallError, QUERY_TIME};
+use crate::rpc::{request, CallError, QUERY_TIME};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Asks for how many milliseconds the receiver has seen a node down; `None` if it is up.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DownFor {
+    pub(crate) slot: u32,
+    /// The sender's memberships. The receiver abstains if it knows of others.
+    pub(crate) sets: Sets,
+}
+request!(DownFor => Option<u64>);
 
 /// Starts a vote on each node that has been down for long enough. Called every second.
 pub(crate) fn tick(cluster: &Arc<Cluster>) {
@@ -69,15 +79,6 @@ pub(crate) fn given_up(cluster: &Cluster, slot: u32) -> Option<DeathNotice> {
     let device = cluster.node.device.as_ref()?;
     let yours = device.given_up(slot).ok().flatten()?;
     Some(DeathNotice { mine: device.incarnation().ok()?, yours })
-}
-
-/// The notice that one module incarnation has declared another dead.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DeathNotice {
-    /// The sender's incarnation.
-    pub(crate) mine: [u8; 16],
-    /// The incarnation that was declared dead.
-    pub(crate) yours: [u8; 16],
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! on it at once.
 
 use super::Member;
-use crate::cluster::nodes::peers::{self, MembershipReport};
+use crate::cluster::peers::{self, MembershipReport};
 use crate::cluster::table::store;
 use crate::cluster::{agreement, Cluster};
 use crate::config::{Config, PATH};

@@ -3,9 +3,9 @@
 //! Every update has a revision and the highest one wins, so a stale update from a node that was
 //! offline cannot bring an old cordon back.
 
-use crate::cluster::requests::SetCordon;
 use crate::cluster::table::store::{self, STATE_DIR};
 use crate::cluster::Cluster;
+use crate::rpc::request;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,14 @@ pub(crate) struct CordonUpdate {
     #[serde(default)]
     pub(crate) is_passing: bool,
 }
+
+/// Cordons or uncordons a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct SetCordon {
+    pub(crate) slot: u32,
+    pub(crate) update: CordonUpdate,
+}
+request!(SetCordon => ());
 
 /// The latest update for each slot, including those that lifted a cordon.
 #[derive(Debug, Default)]
@@ -191,7 +199,7 @@ pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
     if let Some(update) = kept() {
         receive(cluster, cluster.node.own(), update);
     }
-    crate::cluster::failover::lease::unaware::load(cluster);
+    super::unaware::load(cluster);
     // After a cancelled shutdown, the module may still have the state that the shutdown has set.
     update_module(cluster);
 }
@@ -199,7 +207,7 @@ pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::nodes::peers;
+    use crate::cluster::peers;
 
     fn fan() -> Option<String> {
         Some("fan".into())
@@ -315,7 +323,7 @@ mod tests {
 
     #[test]
     fn a_departure_is_not_taken_on_a_peers_word() {
-        use crate::cluster::nodes::peers::MembershipReport;
+        use crate::cluster::peers::MembershipReport;
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         cluster.state().peer_up(1);
         let mut hello = peers::own_hello(&cluster, 0);

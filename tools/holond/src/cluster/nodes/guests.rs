@@ -4,8 +4,7 @@
 //! or fencing. It is not stored, and peers learn of it with the node's load.
 
 use super::cordons;
-use super::load::{self, NodeInfo};
-use crate::cluster::requests::UpdateLoad;
+use super::load::{self, NodeInfo, UpdateLoad};
 use crate::cluster::state::State;
 use crate::cluster::Cluster;
 use holon_api::rows::EventRow;

@@ -3,9 +3,8 @@
 
 use super::vitals::{self, Stall};
 use crate::cluster::record::JobRecord;
-use crate::cluster::requests::GetLoad;
 use crate::cluster::Cluster;
-use crate::rpc::QUERY_TIME;
+use crate::rpc::{request, QUERY_TIME};
 use procfs::{Current, LoadAverage, Meminfo};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -42,6 +41,16 @@ pub(crate) struct NodeInfo {
     #[serde(default)]
     pub(crate) stall: Option<Stall>,
 }
+
+/// Returns the receiver's load and capacity. A node that does not answer may lose its services.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetLoad;
+request!(GetLoad => NodeInfo, urgent);
+
+/// Reports the sender's load, because it has begun or ceased to take guests.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UpdateLoad(pub(crate) NodeInfo);
+request!(UpdateLoad => ());
 
 /// Reads the figures that come from `/proc`; those that cannot be read are zero.
 pub(crate) fn measure() -> NodeInfo {

@@ -4,9 +4,8 @@
 //! services, each daemon therefore watches its own progress and polls their homes. Safety does not
 //! depend on these times, because an [eviction](crate::cluster::failover::lease::eviction) is confirmed.
 
-use super::load::{self, NodeInfo};
+use super::load::{self, GetLoad, NodeInfo};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::requests::GetLoad;
 use crate::cluster::service::waits_for;
 use crate::cluster::state::State;
 use crate::cluster::Cluster;

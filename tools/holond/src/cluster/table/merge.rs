@@ -1,6 +1,6 @@
 //! Merges job records from other nodes into the local table, and resolves conflicts.
 
-use super::reconcile;
+use crate::cluster::failover::reconcile;
 use crate::cluster::listener::Superseded;
 use crate::cluster::record::JobRecord;
 use crate::cluster::requests::UpdateJobs;

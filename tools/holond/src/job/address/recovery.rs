@@ -3,7 +3,7 @@
 //! A restarted command needs them there. Otherwise the home keeps them for a while, so that the
 //! clients' next packets are answered with a reset.
 
-use crate::cluster::nodes::peers::FENCE_TIME;
+use crate::cluster::failover::lease::FENCE_TIME;
 use crate::cluster::record::JobRecord;
 use crate::cluster::requests::ForgetJob;
 use crate::job::lifecycle::{end, restart};

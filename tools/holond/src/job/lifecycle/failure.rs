@@ -6,9 +6,9 @@
 //! restart them.
 
 use super::{end, start};
+use crate::cluster::condition;
 use crate::cluster::failover::takeover::{self, Unclaimed};
 use crate::cluster::listener::Superseded;
-use crate::cluster::nodes::condition;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ResumeJob;
 use crate::host::time::now_rfc3339;

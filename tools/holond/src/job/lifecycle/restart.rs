@@ -2,7 +2,7 @@
 //! node. If the home itself fails, [`crate::cluster::failover::takeover`] restarts the job instead.
 
 use super::{end, failure, lost_memory, start};
-use crate::cluster::nodes::peers::FENCE_TIME;
+use crate::cluster::failover::lease::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::host::tasks;

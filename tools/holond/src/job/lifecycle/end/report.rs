@@ -1,6 +1,6 @@
 //! Tells users of a job's end, once no node can restart it.
 
-use crate::cluster::record::ending;
+use crate::cluster::failover::ending;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::time::age;
 use crate::job::lifecycle::fence;

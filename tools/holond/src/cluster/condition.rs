@@ -1,8 +1,8 @@
 //! What keeps this node from doing its work, for placement and for `clusterctl status` on any node.
 
-use super::vitals;
-use crate::cluster::record::LOG_DIR;
-use crate::cluster::{agreement, Cluster};
+use super::nodes::vitals;
+use super::record::LOG_DIR;
+use super::{agreement, Cluster};
 use crate::rpc::request;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -79,8 +79,8 @@ fn alarms(cluster: &Cluster) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use super::table::store;
     use super::*;
-    use crate::cluster::table::store;
 
     #[test]
     fn a_node_is_unsuitable_until_it_can_write_its_table_again() {

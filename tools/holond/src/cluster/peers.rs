@@ -1,33 +1,25 @@
 //! Tracks which peers are connected, and exchanges state with them.
 
-use super::cordons::{self, CordonUpdate};
-use super::load::{self, NodeInfo};
-use crate::cluster::agreement::{self, LogReport};
-use crate::cluster::failover::lease::unaware;
-use crate::cluster::failover::verdict::{self, DeathNotice};
-use crate::cluster::membership::{self, Member};
-use crate::cluster::record::JobRecord;
-use crate::cluster::requests::UpdateJobs;
-use crate::cluster::table::merge;
-use crate::cluster::Cluster;
+use super::agreement::{self, LogReport};
+use super::failover::verdict;
+use super::listener::DeathNotice;
+use super::membership::{self, Member};
+use super::nodes::cordons::{self, CordonUpdate};
+use super::nodes::load::{self, NodeInfo};
+use super::nodes::unaware;
+use super::record::JobRecord;
+use super::requests::UpdateJobs;
+use super::table::merge;
+use super::Cluster;
 use crate::config::Shared;
 use crate::host::tasks;
 use crate::kernel::event::Down;
-use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
+use crate::rpc::{request, CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::rows::EventRow;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The transport's timeout for a silent peer, and its heartbeat interval.
-const SILENCE_TIME: Duration = Duration::from_millis(netproto::config::SILENCE.as_ms());
-const HEARTBEAT_TIME: Duration = Duration::from_millis(netproto::config::HEARTBEAT.as_ms());
-/// How long a node takes to kill its restartable jobs once it has lost the quorum.
-const KILL_TIME: Duration = Duration::from_millis(1800);
-/// After this time, a node that we see as down has noticed the disconnect too and has fenced its
-/// jobs. It may have received our heartbeats until the moment we timed it out.
-pub(crate) const FENCE_TIME: Duration =
-    SILENCE_TIME.saturating_add(HEARTBEAT_TIME).saturating_add(KILL_TIME);
 /// The approximate size of a message with records, and of a record without its command.
 const PIECE_LEN: usize = 256 << 10;
 const RECORD_LEN: usize = 1024;
@@ -78,8 +70,8 @@ fn meet(cluster: &Arc<Cluster>, slot: u32) {
     }
 }
 
-/// Exchanges state with all peers, with retries, for changes that must arrive within
-/// [`FENCE_TIME`].
+/// Exchanges state with all peers, with retries, for changes that must arrive within the
+/// fence time.
 pub(crate) fn meet_all(cluster: &Arc<Cluster>) {
     let peers: Vec<u32> = cluster.state().up.iter().copied().collect();
     for slot in peers {
@@ -202,6 +194,7 @@ pub(crate) struct Hello {
     #[serde(default)]
     pub(crate) log: Option<LogReport>,
 }
+request!(Hello => Hello);
 
 /// The parts of a node's configuration and membership that its peers compare with their own.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -249,7 +242,7 @@ fn expire_calls(cluster: &Arc<Cluster>, slot: u32) {
 pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     cluster.state().jobs.note_number(hello.job_max);
     cluster.state().note_load(from, hello.load.clone());
-    unaware::heard(cluster, from, hello);
+    unaware::heard(cluster, from, &hello.cordons, &hello.left);
     for (slot, update) in &hello.cordons {
         cordons::receive(cluster, *slot, update.clone());
     }

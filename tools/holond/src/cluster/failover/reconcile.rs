@@ -1,10 +1,10 @@
 //! Reconciles job records with their homes, by asking each home whether its jobs still exist.
 
-use super::merge;
-use crate::cluster::failover::takeover::give_up;
-use crate::cluster::nodes::peers::FENCE_TIME;
+use super::lease::FENCE_TIME;
+use super::takeover::give_up;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, GetJob, JobLookup};
+use crate::cluster::table::merge;
 use crate::cluster::Cluster;
 use crate::host::tasks;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};

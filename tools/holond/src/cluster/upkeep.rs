@@ -1,11 +1,10 @@
 //! The threads that act on the log's changes, and keep its members and grants up to date.
 
-use super::{founding, grants, is_open, propose, raft, read, status, unavailable};
-use super::{update_voters, watch};
-use crate::cluster::failover::{lease, takeover};
-use crate::cluster::nodes::peers;
-use crate::cluster::table::store;
-use crate::cluster::Cluster;
+use super::agreement::{self, founding, grants, is_open, propose, raft, read, status};
+use super::agreement::{unavailable, update_voters, watch};
+use super::failover::{lease, takeover};
+use super::table::store;
+use super::{peers, Cluster};
 use crossbeam_channel::select;
 use holon_api::ApiError;
 use holon_cluster_state::{Entry, Grant, Position};
@@ -154,7 +153,7 @@ fn reconcile(cluster: &Arc<Cluster>, is_leader: bool) -> Result<(), ApiError> {
     }
     if is_leader && read(cluster, |agreed| !agreed.next_voters.is_empty()) {
         // A deposed leader must not withdraw the announcement of its successor.
-        super::sync(cluster)?;
+        agreement::sync(cluster)?;
         let now = status(cluster);
         if now.leader == Some(cluster.node.own()) && now.voters.len() == 1 {
             propose(cluster, Entry::NextVoters(Slots::new()))?;

@@ -3,7 +3,7 @@
 //! Their leases count this node as off, so it must not help to declare them dead. Only a hello from
 //! such a peer ends that; an uncordon or a reboot does not.
 
-use crate::cluster::nodes::peers::Hello;
+use super::cordons::CordonUpdate;
 use crate::cluster::table::store;
 use crate::cluster::Cluster;
 use parking_lot::Mutex;
@@ -26,15 +26,15 @@ pub(crate) fn load(cluster: &Cluster) {
     }
 }
 
-/// Takes a peer's hello, before its cordons are merged.
-pub(crate) fn heard(cluster: &Cluster, from: u32, hello: &Hello) {
+/// Takes the cordons and departures in a peer's hello, before they are merged.
+pub(crate) fn heard(cluster: &Cluster, from: u32, cordons: &[(u32, CordonUpdate)], left: &[u32]) {
     let own = cluster.node.own();
     // This node may have been cordoned, and even uncordoned again, while its daemon was stopped.
-    let mut updates = hello.cordons.iter().filter(|(slot, it)| *slot == own && !it.is_passing);
+    let mut updates = cordons.iter().filter(|(slot, it)| *slot == own && !it.is_passing);
     if updates.any(|(_, update)| cluster.state().cordons.is_news(own, update)) {
         add_unmet(cluster);
     }
-    let is_over = !hello.left.contains(&own) && cluster.state().unaware.remove(&from);
+    let is_over = !left.contains(&own) && cluster.state().unaware.remove(&from);
     // Its records precede the hello, and may have ends that it has reported without a majority.
     if is_over && store::commit(cluster).is_ok() {
         save(cluster);
@@ -82,7 +82,6 @@ fn save(cluster: &Cluster) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::nodes::peers;
     use crate::cluster::record::tests::record;
     use crate::cluster::votes;
     use crate::daemon::tests::{daemon_in, daemon_storing_in};
@@ -100,11 +99,11 @@ mod tests {
         let abstains = |it: &Cluster| [1, 2].map(|on| votes::vote(it, 7, 0, on).down_ms.is_none());
         assert_eq!(abstains(&start(None)), [false, false]);
         let drained = start(Some("fan"));
-        let hello = peers::own_hello(&drained, 1);
+        let cordons = drained.state().cordons.updates();
         drained.state().jobs.merge(record(7, 1));
-        heard(&drained, 1, &hello);
+        heard(&drained, 1, &cordons, &[]);
         assert!(store::is_current(&drained), "the next daemon would vote without its records");
-        heard(&drained, 2, &Hello { left: vec![0], ..hello });
+        heard(&drained, 2, &cordons, &[0]);
         assert_eq!(abstains(&start(None)), [false, true]);
         fs::write(dir.path().join(FILE), "[").expect("written");
         assert_eq!(abstains(&start(None)), [true, true]);
@@ -113,8 +112,8 @@ mod tests {
     #[test]
     fn a_missed_uncordon_counts_as_a_drain() {
         let cluster = daemon_in(3, 0).cluster.clone();
-        let cordons = vec![(0, cluster.state().cordons.next(0, None))];
-        heard(&cluster, 1, &Hello { cordons, ..peers::own_hello(&cluster, 1) });
+        let cordons = [(0, cluster.state().cordons.next(0, None))];
+        heard(&cluster, 1, &cordons, &[]);
         assert_eq!([1, 2].map(|slot| alarm(&cluster, slot).is_some()), [false, true]);
     }
 }
