@@ -8,12 +8,13 @@ use holon_api::id::JobRef;
 use holon_api::request::{CheckpointRequest, Reply, Request};
 use holon_api::rows::JobSaved;
 use holon_api::{ApiError, Code, CHECKPOINT_MAGIC};
+use holon_filetree::publish::{Draft, Existing};
 use nix::sys::signal::{SigSet, Signal};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{fchown, FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Executes `checkpoint`.
 pub(crate) fn save(args: &Args, it: &CheckpointArgs) -> Result<(), ApiError> {
@@ -87,17 +88,18 @@ pub(crate) fn write_file(
     let owner = job::owner(args, job)?.filter(|_| nix::unistd::geteuid().is_root());
     let connection = client::connect(args)?;
     cancel_on_signal(&connection).map_err(cannot_write)?;
-    let draft = Draft::create(path).map_err(cannot_write)?;
+    let mut draft = draft_for(path).map_err(cannot_write)?;
     // Root restores a file as its owner, and a user's job must not come back as root's.
     let owned = fchown(&draft.file, owner, None).map_err(cannot_write);
     let request = Request::Checkpoint(CheckpointRequest::Export { job, stop, reset_connections });
     let sent = owned.and_then(|()| client::send(&connection, &request, &[draft.file.as_raw_fd()]));
-    let (is_sent, name) = (sent.is_ok(), draft.path.display());
+    let (is_sent, name) = (sent.is_ok(), draft.path.display().to_string());
+    let is_empty = || draft.file.metadata().is_ok_and(|it| it.len() == 0);
     let saved = match sent.and_then(|()| client::receive_after_progress(&connection)) {
         Ok(Reply::JobSaved(saved)) => saved,
         Ok(other) => return Err(odd(&other)),
         // Only the reply may be lost, in which case this is all that remains of the job.
-        Err(error) if stop && is_sent && error.code != Code::Refused && !draft.is_empty() => {
+        Err(error) if stop && is_sent && error.code != Code::Refused && !is_empty() => {
             return Err(error.fix(format!("if the job has ended, try `clusterctl restore {name}`")));
         }
         Err(error) => {
@@ -105,7 +107,9 @@ pub(crate) fn write_file(
             return Err(error);
         }
     };
-    draft.publish().map_err(|it| cannot_write(it).fix(format!("the checkpoint is in {name}")))?;
+    let renamed = draft.rename(path, Existing::Replace);
+    renamed.map_err(|it| cannot_write(it).fix(format!("the checkpoint is in {name}")))?;
+    let _ = draft.sync_directory();
     Ok(saved)
 }
 
@@ -122,40 +126,19 @@ fn cancel_on_signal(connection: &Connection) -> io::Result<()> {
     std::thread::Builder::new().spawn(wait).map(drop)
 }
 
-/// A new file that replaces another one when it is complete.
-struct Draft {
-    file: File,
-    path: PathBuf,
-    target: PathBuf,
-}
-
-impl Draft {
-    fn create(target: &Path) -> io::Result<Self> {
-        if fs::symlink_metadata(target).is_ok_and(|it| !it.is_file()) {
-            return Err(io::Error::other("it exists and is not a regular file"));
-        }
-        let target = std::path::absolute(target)?;
-        let mut template = target.clone().into_os_string();
-        template.push(".part-XXXXXX");
-        let (file, path) = nix::unistd::mkstemp(template.as_os_str())?;
-        let draft = Self { file: file.into(), path, target };
-        // The file must have a name on disk before the job is stopped.
-        draft.sync_directory();
-        Ok(draft)
+/// The draft outlives an error, because it may be all that remains of the job. Its directory need
+/// not be readable, so a failure to sync that is ignored.
+fn draft_for(target: &Path) -> io::Result<Draft> {
+    if fs::symlink_metadata(target).is_ok_and(|it| !it.is_file()) {
+        return Err(io::Error::other("it exists and is not a regular file"));
     }
-
-    fn is_empty(&self) -> bool {
-        self.file.metadata().is_ok_and(|it| it.len() == 0)
-    }
-
-    fn publish(&self) -> io::Result<()> {
-        fs::rename(&self.path, &self.target).map(|()| self.sync_directory())
-    }
-
-    /// This fails for a directory that the user cannot read, and on some file systems.
-    fn sync_directory(&self) {
-        let _ = self.target.parent().map(|it| File::open(it)?.sync_all());
-    }
+    let mut prefix = std::path::absolute(target)?.into_os_string();
+    prefix.push(".part-");
+    let mut draft = Draft::create(prefix)?;
+    draft.is_kept = true;
+    // The file must have a name on disk before the job is stopped.
+    let _ = draft.sync_directory();
+    Ok(draft)
 }
 
 fn summary(it: &JobSaved, path: &Path) -> String {

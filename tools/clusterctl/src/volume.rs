@@ -8,7 +8,7 @@ use crate::{client, output};
 use holon_api::request::{Reply, Request};
 use holon_api::volume::{VolumeReply, VolumeRequest, VolumeRow, VolumeSpec};
 use holon_api::{ApiError, Code};
-use std::fs::File;
+use holon_filetree::publish::{Draft, Existing};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -75,23 +75,20 @@ fn backup(args: &Args, name: &str, path: &Path) -> Result<(), ApiError> {
     if path.symlink_metadata().is_ok() {
         return Err(failed(io::Error::other("it exists")).fix("choose another name"));
     }
-    let directory = path.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
-    let image = tempfile::NamedTempFile::with_prefix_in(".holon-backup-", directory);
+    let image = Draft::create(path.with_file_name(".holon-backup-"));
     let (image, connection) = (image.map_err(failed)?, client::connect(args)?);
     client::send(&connection, &Request::Volume(VolumeRequest::Backup { name: name.into() }), &[])?;
     let last = loop {
         match client::receive(&connection)? {
             (Reply::Volume(VolumeReply::Data(offset)), bytes) => {
-                image.as_file().write_all_at(&bytes, offset).map_err(failed)?;
+                image.file.write_all_at(&bytes, offset).map_err(failed)?;
             }
             (Reply::Progress { line }, _) => output::note(&line),
             (other, _) => break other,
         }
     };
     if matches!(last, Reply::Done { .. }) {
-        image.as_file().sync_all().map_err(failed)?;
-        image.persist_noclobber(path).map_err(|it| failed(it.error))?;
-        File::open(directory).and_then(|it| it.sync_all()).map_err(failed)?;
+        image.publish(path, Existing::Refuse).map_err(failed)?;
     }
     done(args, last)
 }

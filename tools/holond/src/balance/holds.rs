@@ -2,6 +2,7 @@
 //! daemon, but not a reboot.
 
 use holon_api::ProcessId;
+use holon_filetree::publish;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -75,9 +76,8 @@ impl Holds {
 
     fn store(&self) {
         let Some(path) = &self.path else { return };
-        let new = path.with_extension("new");
         let json = serde_json::to_vec(self).unwrap_or_default();
-        if let Err(error) = fs::write(&new, json).and_then(|()| fs::rename(&new, path)) {
+        if let Err(error) = publish::replace(path, &json, 0o666) {
             log::warn!("cannot write {}: {error}; a restart of holond drops pins", path.display());
         }
     }

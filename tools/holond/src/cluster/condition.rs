@@ -4,6 +4,7 @@ use super::nodes::vitals;
 use super::record::LOG_DIR;
 use super::{agreement, Cluster};
 use crate::rpc::request;
+use holon_filetree::Capacity;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -54,11 +55,8 @@ pub(crate) fn defect(cluster: &Cluster) -> Option<String> {
 /// node can still run a service that has no other place.
 pub(crate) fn full_directory(cluster: &Cluster) -> Option<&Path> {
     let is_full = |directory: &&Path| {
-        rustix::fs::statvfs(*directory).is_ok_and(|it| {
-            // Some file systems report no total.
-            it.f_bavail.saturating_mul(it.f_frsize) < FREE_LEN_MIN && it.f_blocks > 0
-                || it.f_favail == 0 && it.f_files > 0
-        })
+        Capacity::at(directory)
+            .is_ok_and(|it| it.available < FREE_LEN_MIN && it.total > 0 || it.lacks_inodes)
     };
     [&*cluster.node.state_dir, Path::new(LOG_DIR)].into_iter().find(is_full)
 }

@@ -14,6 +14,7 @@ use anyhow::{ensure, Context, Result};
 use holon_api::members::Enrolment;
 use holon_api::{ApiError, Code};
 use holon_cluster_state::nodes::{Listing, Nodes};
+use holon_filetree::publish;
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::{self, ErrorKind, Write};
@@ -179,12 +180,8 @@ fn sync_installation() -> Result<()> {
 
 fn write_config(text: &str) -> io::Result<()> {
     let path = Path::new(config::PATH);
-    let (dir, fresh) = (path.with_file_name(""), path.with_extension("new"));
-    fs::create_dir_all(&dir)?;
-    fs::write(&fresh, text)?;
-    File::open(&fresh)?.sync_all()?;
-    fs::rename(fresh, path)?;
-    File::open(dir)?.sync_all()
+    fs::create_dir_all(path.with_file_name(""))?;
+    publish::replace(path, text.as_bytes(), 0o666)
 }
 
 /// `holond reset`. It deletes nothing on disk, because the files may include the results of jobs.

@@ -9,6 +9,7 @@ use super::device::{self, run};
 use crate::cluster::table::store::{self, STATE_DIR};
 use crate::host::sys;
 use anyhow::{ensure, Context, Result};
+use holon_filetree::Capacity;
 use std::fs::{self, DirBuilder, File};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
@@ -136,8 +137,7 @@ impl Backing {
         if !self.is_file {
             return Ok(size);
         }
-        let space = rustix::fs::fstatvfs(&file)?;
-        let free = space.f_bavail.saturating_mul(space.f_frsize);
+        let free = Capacity::of(&file)?.available;
         ensure!(bytes <= size || bytes - size < free, "only {} MiB are free", free >> 20);
         Ok(bytes)
     }

@@ -9,8 +9,9 @@ use holon_api::rows::EventRow;
 use holon_api::{ApiError, Code, EventKind};
 use holon_cluster_state::volumes::{self, Action, Change, Storage, Volume};
 use holon_cluster_state::{Entry, Outcome};
+use holon_filetree::publish;
 use parking_lot::Mutex;
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
@@ -157,8 +158,7 @@ impl Named {
 
     pub(super) fn write_file(&self, extension: &str, text: &str) -> Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(RUN_DIR)?;
-        fs::write(self.file("new"), text)?;
-        Ok(fs::rename(self.file("new"), self.file(extension))?)
+        Ok(publish::replace(&self.file(extension), text.as_bytes(), 0o666)?)
     }
 
     /// The services that have the volume, including those that wait for a restart.

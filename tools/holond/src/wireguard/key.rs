@@ -5,8 +5,9 @@
 
 use super::command::{self, Call};
 use super::problem::Problem;
+use holon_filetree::publish::{Draft, Existing};
 use std::fmt;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
@@ -160,16 +161,11 @@ fn read(path: &Path) -> Result<Option<PrivateKey>, KeyError> {
 fn write(path: &Path, key: &str) -> std::io::Result<()> {
     let dir = path.parent().unwrap_or(Path::new("/"));
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let fresh = path.with_extension(format!("new.{}", std::process::id()));
-    let _ = fs::remove_file(&fresh);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&fresh)?;
-    file.write_all(format!("{key}\n").as_bytes())?;
-    file.sync_all()?;
-    let linked = fs::hard_link(&fresh, path);
-    fs::remove_file(&fresh)?;
-    match linked {
+    let mut draft = Draft::create(path.with_extension("new."))?;
+    writeln!(draft.file, "{key}")?;
+    match draft.rename(path, Existing::Refuse) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-        _ => File::open(dir)?.sync_all(),
+        _ => draft.sync_directory(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Checks the validation of keys and key files.
 
 use super::*;
-use std::fs::Permissions;
+use std::fs::{self, Permissions};
 use std::os::unix::fs::{symlink, PermissionsExt};
 use std::path::PathBuf;
 

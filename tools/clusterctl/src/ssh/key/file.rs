@@ -1,11 +1,11 @@
 //! Replaces a file that sshd reads. A crash or a full disk must not lock its owner out.
 
 use holon_api::{ApiError, Code};
+use holon_filetree::publish::{Draft, Existing};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use tempfile::NamedTempFile;
 
 /// Only its owner can open this file. Any user could lock the directory itself, and so keep root
 /// from removing a key.
@@ -55,12 +55,10 @@ pub(super) fn edit<T>(
     let _lock = lock(&parent, dir_mode).map_err(|error| failed("lock", &parent, &error))?;
     let mut text = read(&path)?;
     let result = change(&mut text)?;
-    let written = NamedTempFile::new_in(&parent).and_then(|mut new| {
-        new.write_all(&text)?;
-        new.as_file().set_permissions(Permissions::from_mode(file_mode))?;
-        new.as_file().sync_all()?;
-        new.persist(&path)?;
-        File::open(&parent)?.sync_all()
+    let written = Draft::create(parent.join(".tmp")).and_then(|mut new| {
+        new.file.write_all(&text)?;
+        new.file.set_permissions(Permissions::from_mode(file_mode))?;
+        new.publish(&path, Existing::Replace)
     });
     written.map(|()| result).map_err(|error| failed("write", &path, &error))
 }

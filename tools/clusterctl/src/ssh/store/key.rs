@@ -6,11 +6,11 @@ use crate::output;
 use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
 use holon_api::{ApiError, Code};
+use holon_filetree::publish::{Draft, Existing};
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use tempfile::NamedTempFile;
 
 const DIRECTORY: &str = ".config/holon";
 const FILE: &str = "store.key";
@@ -74,11 +74,9 @@ fn create(directory: &Path) -> Result<()> {
     }
     paths::create(directory)?;
     let write = || -> io::Result<()> {
-        let mut file = NamedTempFile::new_in(directory)?;
-        writeln!(file, "{}", Identity::generate().to_string().expose_secret())?;
-        file.as_file().sync_all()?;
-        file.persist_noclobber(&path)?;
-        File::open(directory)?.sync_all()
+        let mut draft = Draft::create(directory.join(".tmp"))?;
+        writeln!(draft.file, "{}", Identity::generate().to_string().expose_secret())?;
+        draft.publish(&path, Existing::Refuse)
     };
     match write() {
         // Another command was faster, and may already have used its key.

@@ -7,6 +7,7 @@ use super::failure::{Failure, Result};
 use super::paths;
 use super::wire::{self, CopyRow, Incoming, Listing, Outgoing, Request};
 use holon_api::frame::Connection;
+use holon_filetree::Capacity;
 use nix::errno::Errno;
 use nix::fcntl::{fallocate, FallocateFlags};
 use std::fs::{self, File, OpenOptions};
@@ -91,10 +92,8 @@ impl Space {
             }
         }
         copies.sort_by(|a, b| (&a.stored, &a.name).cmp(&(&b.stored, &b.name)));
-        let disk = nix::sys::statvfs::statvfs(&self.directory).map_err(io::Error::from)?;
-        let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-        let spare = DISK_SPARE.min(bytes(disk.blocks()) / 20);
-        let free = bytes(disk.blocks_available()).saturating_sub(spare);
+        let disk = Capacity::at(&self.directory)?;
+        let free = disk.available.saturating_sub(DISK_SPARE.min(disk.total / 20));
         let free_bytes = free.min(self.quota.saturating_sub(used)) / BLOCK * BLOCK;
         Ok(Listing { copies, free_bytes })
     }

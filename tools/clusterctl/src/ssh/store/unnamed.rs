@@ -1,5 +1,6 @@
 //! A file that gets its name when it is complete, so that an interrupted download leaves nothing.
 
+use holon_filetree::publish::{Draft, Existing};
 use nix::fcntl::{AtFlags, AT_FDCWD};
 use nix::unistd::linkat;
 use std::fs::File;
@@ -7,11 +8,9 @@ use std::io::{self, Seek};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{fchown, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use tempfile::{Builder, NamedTempFile, TempPath};
 
 pub(super) struct Unnamed {
     pub(super) file: File,
-    directory: PathBuf,
     target: PathBuf,
 }
 
@@ -21,40 +20,40 @@ impl Unnamed {
             return Err(io::Error::other("it exists and is not a regular file"));
         }
         let target = std::path::absolute(target)?;
-        let directory = target.with_file_name("");
-        let file = tempfile::tempfile_in(&directory)?;
-        Ok(Self { file, directory, target })
+        let file = tempfile::tempfile_in(target.with_file_name(""))?;
+        Ok(Self { file, target })
     }
 
     /// Replaces the target.
     pub(super) fn publish(&self) -> io::Result<()> {
         self.file.sync_all()?;
-        self.link().or_else(|_| self.copy())?.persist(&self.target)?;
-        // This fails for a directory that the user cannot read.
-        let _ = File::open(&self.directory).and_then(|it| it.sync_all());
+        let mut draft = self.link().or_else(|_| self.copy())?;
+        draft.rename(&self.target, Existing::Replace)?;
+        // The user may be unable to read the directory.
+        let _ = draft.sync_directory();
         Ok(())
     }
 
-    fn link(&self) -> io::Result<TempPath> {
+    fn link(&self) -> io::Result<Draft> {
         self.file.set_permissions(PermissionsExt::from_mode(0o600))?;
         let source = format!("/proc/self/fd/{}", self.file.as_raw_fd());
-        let link = |name: &Path| {
-            linkat(AT_FDCWD, Path::new(&source), AT_FDCWD, name, AtFlags::AT_SYMLINK_FOLLOW)
-                .map_err(io::Error::from)
-        };
-        Ok(Builder::new().make_in(&self.directory, link)?.into_temp_path())
+        Draft::create_with(self.target.with_file_name(".tmp"), |name| {
+            let file = self.file.try_clone()?;
+            linkat(AT_FDCWD, Path::new(&source), AT_FDCWD, name, AtFlags::AT_SYMLINK_FOLLOW)?;
+            Ok(file)
+        })
     }
 
     /// For file systems without `O_TMPFILE`, such as NFS.
-    fn copy(&self) -> io::Result<TempPath> {
-        let (mut source, mut copy) = (&self.file, NamedTempFile::new_in(&self.directory)?);
+    fn copy(&self) -> io::Result<Draft> {
+        let (mut source, mut copy) =
+            (&self.file, Draft::create(self.target.with_file_name(".tmp"))?);
         source.rewind()?;
-        io::copy(&mut source, copy.as_file_mut())?;
+        io::copy(&mut source, &mut copy.file)?;
         if nix::unistd::geteuid().is_root() {
-            fchown(copy.as_file(), Some(source.metadata()?.uid()), None)?;
+            fchown(&copy.file, Some(source.metadata()?.uid()), None)?;
         }
-        copy.as_file().sync_all()?;
-        Ok(copy.into_temp_path())
+        Ok(copy)
     }
 }
 
@@ -75,7 +74,7 @@ mod tests {
             fs::write(&target, "old")?;
             let mut new = Unnamed::create(&target)?;
             if !can_link {
-                new.file = NamedTempFile::new()?.into_file();
+                new.file = tempfile::NamedTempFile::new()?.into_file();
             }
             new.file.write_all(b"new")?;
             assert_eq!(contents()?, ["old"]);

@@ -2,7 +2,7 @@
 
 use crate::{output, table};
 use holon_api::frame::Connection;
-use nix::sys::statvfs::fstatvfs;
+use holon_filetree::Capacity;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
 use std::os::unix::fs::FileExt;
@@ -39,11 +39,8 @@ pub(crate) fn receive(
     progress: impl FnMut(u64, u64),
 ) -> io::Result<()> {
     let len: u64 = from.receive()?.ok_or(io::ErrorKind::UnexpectedEof)?.value;
-    let space = fstatvfs(file)?;
-    // Some file systems report no size.
-    if space.blocks() > 0
-        && len > space.blocks_available().saturating_mul(space.fragment_size()) / 2
-    {
+    let space = Capacity::of(file)?;
+    if space.total > 0 && len > space.available / 2 {
         let size = table::size(len);
         return Err(io::Error::other(format!("{size} is more than half of the free disk space")));
     }

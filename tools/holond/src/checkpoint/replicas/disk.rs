@@ -6,6 +6,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::job_files::Progress;
 use crate::node::Node;
 use anyhow::{ensure, Context, Result};
+use holon_filetree::Capacity;
 use std::cmp::Ordering;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -83,11 +84,10 @@ impl Output {
 
 /// Fails unless the disk of `file` can spare `len` further bytes.
 pub(crate) fn require_room(file: &File, len: u64) -> Result<()> {
-    let disk = nix::sys::statvfs::fstatvfs(file)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-    let reserve = (bytes(disk.blocks()) / RESERVE_DIVISOR).min(RESERVE_MAX);
+    let disk = Capacity::of(file)?;
+    let reserve = (disk.total / RESERVE_DIVISOR).min(RESERVE_MAX);
     ensure!(
-        bytes(disk.blocks_available()) >= len.saturating_add(reserve),
+        disk.available >= len.saturating_add(reserve),
         "the disk of /var/lib/holon/{DIRECTORY} is too full; checkpoints leave {} MiB free",
         reserve >> 20
     );

@@ -4,6 +4,7 @@ use super::disk::{self, Output};
 use crate::checkpoint_file::Sink;
 use crate::cluster::Cluster;
 use anyhow::{ensure, Result};
+use holon_filetree::Capacity;
 use std::sync::Arc;
 
 /// A user's checkpoints may take this many times the space that they leave free.
@@ -13,8 +14,7 @@ const CHECK_LEN: u64 = 16 << 20;
 
 /// Fails if `len` further bytes would exceed the share of a job's user on this node.
 pub(super) fn require(cluster: &Cluster, job: u32, len: u64) -> Result<()> {
-    let disk = nix::sys::statvfs::statvfs(&*cluster.node.state_dir)?;
-    require_within(cluster, job, len, disk.blocks_available().saturating_mul(disk.fragment_size()))
+    require_within(cluster, job, len, Capacity::at(&cluster.node.state_dir)?.available)
 }
 
 pub(super) fn require_within(cluster: &Cluster, job: u32, len: u64, free: u64) -> Result<()> {

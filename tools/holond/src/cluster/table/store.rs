@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use crate::host::time::now_rfc3339;
 use anyhow::Context;
 use holon_cluster_state::is_ahead;
+use holon_filetree::publish;
 use rustix::fs::{flock, renameat_with, FlockOperation, RenameFlags, CWD};
 use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
@@ -124,17 +125,8 @@ fn exchange(dir: &Path, name: &str, text: &[u8]) -> std::io::Result<()> {
 
 /// Replaces a file atomically, so that it has its old or its new content after a power failure.
 pub(crate) fn put(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
-    let path = dir.join(name);
-    let fresh = path.with_extension("new");
-    // Records contain users' environments, so the file must be private. An existing one would keep
-    // its mode.
-    let _ = fs::remove_file(&fresh);
-    let mut options = OpenOptions::new();
-    let mut file = options.write(true).create_new(true).mode(0o600).open(&fresh)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(fresh, path)?;
-    sync(dir)
+    // Records contain users' environments, so the file must be private.
+    publish::replace(&dir.join(name), bytes, 0o600)
 }
 
 /// Makes the directory's entries durable.

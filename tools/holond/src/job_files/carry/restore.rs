@@ -34,8 +34,8 @@ use crate::job_files::{arriving, Audience, Progress};
 use crate::rpc::ACTION_TIME;
 use anyhow::{bail, ensure, Context, Result};
 use holon_filetree::names::is_plain;
+use holon_filetree::Capacity;
 use nix::fcntl::{renameat2, RenameFlags, AT_FDCWD};
-use nix::sys::statvfs::{fstatvfs, statvfs};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -107,12 +107,6 @@ fn confine(item: &mut Item<Content>, user: &Account) -> Result<()> {
     Ok(())
 }
 
-/// The space that users can still take on the file system that has, or would have, this directory.
-fn free_len(path: &str) -> u64 {
-    let found = Path::new(path).ancestors().find_map(|it| statvfs(it).ok());
-    found.map_or(0, |it| it.blocks_available() * it.fragment_size())
-}
-
 impl Files {
     /// Reads and validates the files, without changing anything.
     pub(crate) fn read(reader: &Reader, account: &Account, audience: Audience) -> Result<Self> {
@@ -163,17 +157,15 @@ impl Files {
         if let Some(disk) = user.tenant_disk() {
             let len = stored_len(self.directories.iter().flat_map(|it| it.listing.values()));
             let len = len.saturating_add(self.log.stored_len());
-            return check("its files", len, free_len(&disk.to_string_lossy()));
+            return check("its files", len, Capacity::available_for(disk));
         }
         for Directory { path, listing, .. } in &self.directories {
             // An unchanged original needs no further space.
-            let original = rights::open_directory(user, path).ok().and_then(|it| fstatvfs(it).ok());
-            let used = original.map_or(0, |it| {
-                it.blocks().saturating_sub(it.blocks_free()).saturating_mul(it.fragment_size())
-            });
-            check("its files", stored_len(listing.values()), free_len(STATE_DIR).max(used))?;
+            let original = rights::open_directory(user, path).and_then(|it| Ok(Capacity::of(it)?));
+            let room = Capacity::available_for(STATE_DIR).max(original.map_or(0, |it| it.used));
+            check("its files", stored_len(listing.values()), room)?;
         }
-        check("its log", self.log.stored_len(), free_len(LOG_DIR))
+        check("its log", self.log.stored_len(), Capacity::available_for(LOG_DIR))
     }
 
     /// Rolls back the originals or makes private copies, and updates the record of the job, which

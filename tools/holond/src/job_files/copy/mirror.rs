@@ -11,6 +11,7 @@ use crate::host::rights;
 use crate::job_files::digest::path_of;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::arg::Arg;
+use holon_filetree::Capacity;
 use nix::fcntl::{fallocate, FallocateFlags, OFlag};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
@@ -222,8 +223,7 @@ impl Mirror {
     /// Writes what [`Supply::collect`] has returned for that batch.
     pub(crate) fn write(&mut self, found: &[bool], mut blob: &[u8]) -> Result<()> {
         ensure!(found.len() <= self.needs.len(), "unexpected data");
-        let space = nix::sys::statvfs::fstatvfs(&self.tree.top)?;
-        let is_free = space.blocks_available() * space.fragment_size() >= RESERVE_LEN;
+        let is_free = Capacity::of(&self.tree.top)?.available >= RESERVE_LEN;
         ensure!(is_free, "the disk is too full for a copy of {}", self.tree.place.display());
         let needs: Vec<Need> = self.needs.drain(..found.len()).collect();
         let mut details = needs.iter().zip(found);

@@ -13,6 +13,7 @@ use crate::job_files::digest::Cache;
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Context, Result};
 use ckpt::object::fs::COPIES_DIR;
+use holon_filetree::Capacity;
 use nix::sys::stat::{mknod, Mode, SFlag};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
@@ -106,10 +107,8 @@ pub(crate) fn fill(place: &Path, file: &UsedFile, digests: &Cache) -> Result<boo
 /// some room left for the job table.
 pub(crate) fn check_space(path: &Path, len: u64) -> Result<()> {
     const RESERVE: u64 = 64 << 20;
-    let disk = path.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok());
-    let free = disk.map_or(0, |it| it.blocks_available() * it.fragment_size());
     ensure!(
-        len <= free.saturating_sub(RESERVE),
+        len <= Capacity::available_for(path).saturating_sub(RESERVE),
         "no space for {} MiB at {}",
         len.div_ceil(1 << 20),
         path.display()

@@ -17,6 +17,7 @@ use crate::job_files::stubs::Renumbered;
 use crate::job_files::JobFiles;
 use crate::job_files::{arriving, Audience};
 use anyhow::{ensure, Context, Result};
+use holon_filetree::Capacity;
 use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
@@ -119,10 +120,8 @@ impl Saved {
             "its {} MiB of shared memory exceed the memory of this node",
             in_memory >> 20
         );
-        let disk = nix::sys::statvfs::statvfs(STATE_DIR);
-        let on_disk = disk.map_or(0, |it| it.blocks_available() * it.fragment_size());
         ensure!(
-            total - in_memory <= node.ram_total().max(on_disk),
+            total - in_memory <= node.ram_total().max(Capacity::available_for(STATE_DIR)),
             "this node has no room for its {} MiB of deleted files",
             (total - in_memory) >> 20
         );

@@ -11,9 +11,9 @@ use crate::volume::device;
 use anyhow::{ensure, Context, Result};
 use holon_api::request::Resources;
 use holon_api::tenancy::{Room, Tenant};
+use holon_filetree::Capacity;
 use nix::fcntl::{fallocate, FallocateFlags};
 use nix::mount::{umount2, MntFlags};
-use nix::sys::statvfs::statvfs;
 use nix::unistd::{Group, User};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -130,8 +130,7 @@ fn limit_slice(tenant: &Tenant) -> Result<()> {
 }
 
 fn free_space(directory: &Path) -> Result<u64> {
-    let found = statvfs(directory).with_context(|| directory.display().to_string())?;
-    Ok(found.blocks_available() * found.fragment_size())
+    Ok(Capacity::at(directory).with_context(|| directory.display().to_string())?.available)
 }
 
 pub(super) fn room(tenant: &Tenant) -> Result<Room> {
