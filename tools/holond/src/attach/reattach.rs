@@ -97,7 +97,7 @@ pub(crate) fn serve(
     }
     if let Some(size) = attach.terminal.filter(|_| !attach.lost) {
         // A move may begin before this node has heard of it, which makes the first attempt fail.
-        for _ in 0..=u32::from(record.is_portable) {
+        for _ in 0..=u32::from(record.is_portable()) {
             let Some(record) = after_move(jobs, connection, job) else { break };
             if had_terminal(jobs, connection, &record, size) {
                 return Ok(());

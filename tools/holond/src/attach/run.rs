@@ -205,7 +205,7 @@ pub(crate) fn serve_exec(
         fds.clear();
         other_user::clean_env(&mut spec.env);
     }
-    spec.portable = record.is_portable;
+    spec.portable = record.is_portable();
     let account = account_of(jobs, connection, caller, &mut spec)?;
     let announce =
         |process, streamed| drop(connection.send(&Reply::Started { job, process, streamed }));

@@ -14,6 +14,7 @@ mod tests;
 use self::saved::Saved;
 use super::Checkpoints;
 use crate::checkpoint_file::Reader;
+use crate::cluster::record::files::Location;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
 use crate::host::users::Account;
@@ -201,9 +202,10 @@ fn is_starting(now: &JobRecord, run: &JobRecord) -> bool {
 /// Makes the record describe the job as it is going to be.
 fn describe(it: &Checkpoints, saved: &Saved<'_>, run: &JobRecord) -> Result<JobRecord> {
     let record = it.cluster.change_job(run.job, |record| {
-        record.balance &= record.is_portable;
-        (record.is_portable, record.has_log) = (true, true);
-        record.disk_node = record.disk_node.filter(|disk| *disk != record.home);
+        record.balance &= record.is_portable();
+        let disk_node = record.disk_node().filter(|disk| *disk != record.home);
+        (record.files, record.has_log) =
+            (disk_node.map_or(Location::Portable, Location::Carried), true);
         record.has_terminal = saved.terminal.is_some();
         record.hostname = Some(saved.job.hostname.clone());
     });

@@ -3,11 +3,13 @@
 pub(crate) mod carried;
 pub(crate) mod checkpoints;
 pub(crate) mod ending;
+pub(crate) mod files;
 
 use crate::config::Config;
 use crate::host::users::Account;
 use checkpoints::{Checkpoints, Failing};
 use ending::Ending;
+use files::Location;
 use holon_api::request::{Limit, Resources, Restart, RunSpec};
 use holon_api::rows::JobRow;
 use holon_api::ProcessId;
@@ -120,9 +122,9 @@ pub(crate) struct JobRecord {
     /// Whether it is detached, and its home keeps a terminal for it.
     #[serde(default)]
     pub(crate) has_terminal: bool,
-    /// Whether it runs in a root file system that another home can recreate.
-    #[serde(default)]
-    pub(crate) is_portable: bool,
+    /// Where its files are.
+    #[serde(flatten)]
+    pub(crate) files: Location,
     /// The directories that move with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) carried: Vec<carried::Carried>,
@@ -141,15 +143,9 @@ pub(crate) struct JobRecord {
     /// The slot of the node that is about to become its home, and may already be running it.
     #[serde(default)]
     pub(crate) moving_to: Option<u32>,
-    /// Whether that move takes the files of an ordinary job along, instead of displacing it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) takes_files: bool,
     /// Whether both nodes of that move fence the job, which those of release 0.1.0 do not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) both_fence: bool,
-    /// For an ordinary job that a drain has moved, the slot of the node to which it will return.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) disk_node: Option<u32>,
     /// The login UID of its command. It is kept outside `account`, whose new fields an older node
     /// would drop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -216,8 +212,8 @@ impl JobRecord {
 
     /// Takes the announcement of a move out of the record.
     pub(crate) fn cancel_move(&mut self) {
-        (self.moving_to, self.takes_files, self.both_fence) = (None, false, false);
-        if !self.is_portable {
+        (self.moving_to, self.files, self.both_fence) = (None, self.files.at_rest(), false);
+        if !self.is_portable() {
             self.carried.clear();
         }
     }
@@ -230,37 +226,6 @@ impl JobRecord {
     /// Whether its current run began with a move of its home, as opposed to a start or a restart.
     pub(crate) fn has_just_moved(&self) -> bool {
         self.moves != 0 && self.moved_in_run == self.restarts
-    }
-
-    /// Whether it uses the disk of its present home.
-    pub(crate) fn uses_home_disk(&self) -> bool {
-        !self.is_portable && self.disk_node.is_none()
-    }
-
-    /// What `disk_node` becomes if its home moves to the node in slot `to`.
-    pub(crate) fn disk_node_at(&self, to: u32) -> Option<u32> {
-        self.disk_node.or((!self.is_portable).then_some(self.home)).filter(|disk| *disk != to)
-    }
-
-    /// What `is_portable` becomes if its home moves to the node in slot `to`.
-    pub(crate) fn is_portable_at(&self, to: u32) -> bool {
-        self.copies_files() && self.disk_node != Some(to)
-    }
-
-    /// Whether its processes open copies of their files after the move of its home.
-    pub(crate) fn copies_files(&self) -> bool {
-        self.is_portable || self.takes_files
-    }
-
-    /// Whether it is an ordinary job that has left its disk node without its files.
-    pub(crate) fn is_displaced(&self) -> bool {
-        !self.is_portable && self.disk_node.is_some()
-    }
-
-    /// Whether it is an ordinary job that has left its disk node with its files, and is portable
-    /// until it returns.
-    pub(crate) fn is_carried_away(&self) -> bool {
-        self.is_portable && self.disk_node.is_some()
     }
 
     /// The state that it enters when its run is lost.
@@ -346,7 +311,7 @@ impl JobRecord {
             oom_kills: self.oom_kills.iter().map(|(_, count)| count).sum(),
             name: self.name.clone(),
             resources: self.resources,
-            portable: self.is_portable,
+            portable: self.is_portable(),
             carried: self.carried.iter().map(|it| it.row(config)).collect(),
             addresses: self.addresses.clone(),
             terminal: self.has_terminal,
@@ -358,7 +323,7 @@ impl JobRecord {
             unprotected: None,
             moves: self.moves,
             displaced_from: self
-                .disk_node
+                .disk_node()
                 .filter(|_| !self.state.is_over())
                 .map(|it| config.name(it)),
             moving_to: self.moving_to.filter(|_| !self.state.is_over()).map(|to| config.name(to)),
@@ -405,16 +370,14 @@ pub(crate) mod tests {
             resources: Resources::default(),
             limits: Vec::new(),
             has_terminal: false,
-            is_portable: false,
+            files: Location::Local,
             carried: Vec::new(),
             addresses: Vec::new(),
             hostname: None,
             moves: 0,
             moved_in_run: 0,
             moving_to: None,
-            takes_files: false,
             both_fence: false,
-            disk_node: None,
             login_uid: None,
             is_login: false,
             node_cpus: false,
@@ -433,16 +396,6 @@ pub(crate) mod tests {
         newer["volumes"] = serde_json::json!([{ "name": "work" }]);
         let known: JobRecord = serde_json::from_str(&newer.to_string()).expect("decoded");
         assert_eq!(serde_json::to_value(known).expect("encoded"), newer);
-    }
-
-    #[test]
-    fn an_ordinary_job_is_portable_only_while_it_is_away_with_its_files() {
-        let at = |job: &JobRecord, to| (job.is_portable_at(to), job.disk_node_at(to));
-        assert_eq!(at(&record(3, 0), 1), (false, Some(0)));
-        assert_eq!(at(&JobRecord { takes_files: true, ..record(3, 0) }, 1), (true, Some(0)));
-        let away = JobRecord { is_portable: true, disk_node: Some(0), ..record(3, 1) };
-        assert_eq!([at(&away, 2), at(&away, 0)], [(true, Some(0)), (false, None)]);
-        assert_eq!(at(&JobRecord { disk_node: None, ..away }, 0), (true, None));
     }
 
     #[test]

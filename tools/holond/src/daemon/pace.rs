@@ -53,7 +53,7 @@ impl Pace {
         let has_jobs = state.jobs.all().any(|it| it.home == jobs.node.own() && !it.state.is_over());
         let has_changed = self.generation != state.jobs.generation();
         let in_transition = state.jobs.all().filter(|it| !it.state.is_over()).any(|it| {
-            it.state == JobState::Finishing || it.moving_to.is_some() || it.disk_node.is_some()
+            it.state == JobState::Finishing || it.moving_to.is_some() || it.disk_node().is_some()
         });
         let is_confirming = state.jobs.all().any(|it| it.is_unconfirmed());
         let changed_at =
@@ -72,6 +72,7 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::files::Location;
     use crate::cluster::record::tests::record;
     use crate::cluster::record::JobRecord;
     use std::sync::Arc;
@@ -116,7 +117,7 @@ mod tests {
             (record(3, 0), 7),
             (JobRecord { state: JobState::Finishing, ..record(3, 0) }, 60),
             (JobRecord { moving_to: Some(0), ..record(3, 1) }, 60),
-            (JobRecord { disk_node: Some(1), ..record(3, 0) }, 60),
+            (JobRecord { files: Location::Displaced(1), ..record(3, 0) }, 60),
         ] {
             let (jobs, mut pace) = settled();
             jobs.cluster.state().jobs.merge(job);

@@ -61,7 +61,7 @@ impl Ways {
 
     /// Keeps a job that shares a directory from leaving with a copy of it.
     fn keep_together(self, record: &JobRecord, moves: &mut Vec<LeaveHome>) {
-        let copies = |it: &LeaveHome| it.takes_files || record.is_portable;
+        let copies = |it: &LeaveHome| it.takes_files || record.is_portable();
         match self.separate {
             Separate::Never => moves.retain(|it| !copies(it)),
             Separate::AsLastResort => moves.sort_by_key(copies),
@@ -115,9 +115,9 @@ impl Home {
 
     fn moved(&self, cluster: &Cluster, how: &LeaveHome, freeze_us: u64) -> JobFate {
         let name = |slot| cluster.node.config.name(slot);
-        let disk_node = self.record.disk_node_at(how.to).map(name);
+        let disk_node = self.record.files_at(how.to).disk_node().map(name);
         let (displaced_from, may_wait_for, carries) =
-            match how.takes_files || self.record.is_portable {
+            match how.takes_files || self.record.is_portable() {
                 true => (None, disk_node, self.belongings.carries.clone()),
                 false => (disk_node, None, Vec::new()),
             };
@@ -170,7 +170,7 @@ pub(super) fn plan(
             None => rank(room.clone(), bytes),
         };
         let mut moves = ways.moves(&record, &targets);
-        let would_copy = moves.iter().any(|it| it.takes_files || record.is_portable);
+        let would_copy = moves.iter().any(|it| it.takes_files || record.is_portable());
         let may_share = would_copy && ways.separate != Separate::Always;
         let sharing = may_share.then(|| shared.get(&record.job)).flatten().map(Shared::to_string);
         if sharing.is_some() {
@@ -370,6 +370,7 @@ pub(super) fn wait_for_others(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::files::Location;
     use crate::cluster::record::tests::record;
 
     const CARRY: Ways = Ways { carry: true, wait: false, reset: false, separate: Separate::Never };
@@ -377,7 +378,8 @@ mod tests {
     #[test]
     fn a_job_that_shares_a_directory_takes_no_copy_unless_it_would_be_killed() {
         let left = |is_portable, wait, separate| {
-            let job = JobRecord { has_log: true, is_portable, ..record(7, 0) };
+            let files = if is_portable { Location::Portable } else { Location::Local };
+            let job = JobRecord { has_log: true, files, ..record(7, 0) };
             let ways = Ways { wait, separate, ..CARRY };
             let mut moves = ways.moves(&job, &[1]);
             ways.keep_together(&job, &mut moves);
@@ -403,6 +405,6 @@ mod tests {
         assert_eq!(after(false, Cause::Job), []);
         let neither = Ways { carry: false, ..CARRY };
         assert!(neither.moves(&job, &[1]).is_empty());
-        assert_eq!(neither.moves(&JobRecord { is_portable: true, ..job }, &[1]).len(), 1);
+        assert_eq!(neither.moves(&JobRecord { files: Location::Portable, ..job }, &[1]).len(), 1);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::requests::{LeaveHome, OfferHome};
 use super::HomeMoves;
+use crate::cluster::record::files::Location;
 use crate::job::checks;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
@@ -28,7 +29,7 @@ pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked>
     candidate.remote_sockets = ports::used_elsewhere(&it.transfers, job);
     match of_target(it, &candidate, to) {
         // If the target lacks such a mount, a stub can take its place.
-        Err(_) if candidate.record.takes_files && candidate.drop_unused_nfs()? => {
+        Err(_) if candidate.record.files == Location::Leaving && candidate.drop_unused_nfs()? => {
             of_target(it, &candidate, to)?;
         }
         result => result?,
@@ -42,7 +43,7 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
         let state = it.cluster.state();
         (
             state.cordons.why(to).cloned(),
-            state.refuses_guests(to) && job.record.disk_node != Some(to),
+            state.refuses_guests(to) && job.record.disk_node() != Some(to),
         )
     };
     let problem = match cordon {
@@ -61,7 +62,7 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
         )?;
         return displace::check(&it.files, job, to);
     }
-    let is_ordinary = record.takes_files || record.is_carried_away();
+    let is_ordinary = record.files != Location::Portable;
     if (is_ordinary || !record.carried.is_empty()) && !can_carry(it, to) {
         let why = format!("{name} runs an older release, which cannot take the job's files");
         return Err(Blocked::new(Cause::Target, why).fix(format!("upgrade Holon on {name}")));
@@ -73,7 +74,7 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
         displace::check(&it.files, job, to)?;
     }
     // A returning job gets the software that it would have had if it had stayed.
-    match job.record.is_portable_at(to) {
+    match job.record.files_at(to).is_portable() {
         true => software::check(&it.files, to),
         false => Ok(()),
     }

@@ -65,7 +65,7 @@ pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
     for record in cluster.state().jobs.all() {
         let job = record.job;
         if !record.state.is_over() {
-            away.extend(record.disk_node.map(|disk| (job, record.home, disk)));
+            away.extend(record.disk_node().map(|disk| (job, record.home, disk)));
         } else if record.has_conflict() {
             kept.push(format!(
                 "the results of job {job} were not written back: see `clusterctl job show {job}`"
@@ -104,7 +104,7 @@ fn start_returns(it: &Arc<HomeMoves>) {
         let state = it.cluster.state();
         let is_open = |slot: &u32| state.up.contains(slot) && !state.cordons.has(*slot);
         let ours = state.jobs.all().filter(|job| job.home == it.node.own() && !job.state.is_over());
-        ours.filter_map(|job| Some((job.job, job.disk_node.filter(is_open)?))).collect()
+        ours.filter_map(|job| Some((job.job, job.disk_node().filter(is_open)?))).collect()
     };
     let mut returns = it.returns.attempts.lock();
     returns.retain(|job, entry| entry.is_running || due.contains_key(job));
@@ -123,7 +123,7 @@ fn limit_waits(it: &HomeMoves) {
     let Some(device) = &it.node.device else { return };
     let ours = it.cluster.state().jobs.alive_at(it.node.own());
     for record in ours.iter().filter(|it| it.is_carried_away()) {
-        let is_member = record.disk_node.is_some_and(|slot| it.node.config.node(slot).is_some());
+        let is_member = record.disk_node().is_some_and(|slot| it.node.config.node(slot).is_some());
         let failures = it.returns.attempts.lock().get(&record.job).map_or(0, |it| it.failures);
         // This fails only if the job has just left or ended.
         let _ = device.set_stubs_wait(record.job, is_member && failures < PATIENT_FAILURES);
@@ -212,7 +212,8 @@ fn may_return(job: &JobRecord, own: u32) -> bool {
     // A job that counts as lost is still running if its temporary home was only cut off. After a
     // power failure here, the stored record of a job that has left may still say that it moves.
     let is_leaving = job.home == own && job.moving_to.is_some() && job.uses_home_disk();
-    (job.disk_node == Some(own) || is_leaving) && (job.state != JobState::Ended || job.has_copies())
+    (job.disk_node() == Some(own) || is_leaving)
+        && (job.state != JobState::Ended || job.has_copies())
 }
 
 /// An archive that has the only copy of some files is set aside for the administrator.
@@ -229,11 +230,12 @@ fn discard(path: &Path) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::files::Location;
     use crate::cluster::record::tests::record;
 
     #[test]
     fn the_files_of_a_job_that_counts_as_lost_are_kept() {
-        let job = |state| JobRecord { state, disk_node: Some(0), ..record(7, 1) };
+        let job = |state| JobRecord { state, files: Location::Displaced(0), ..record(7, 1) };
         assert!(may_return(&job(JobState::Lost), 0) && !may_return(&job(JobState::Ended), 0));
         assert!(!may_return(&job(JobState::Running), 2));
     }
@@ -249,7 +251,8 @@ mod tests {
             daemon.cluster.state().jobs.merge(JobRecord { carried: vec![carried], ..ended });
         }
         for (job, failures) in [(7, REPORTED_FAILURE), (8, 1)] {
-            daemon.cluster.state().jobs.merge(JobRecord { disk_node: Some(1), ..record(job, 0) });
+            let away = JobRecord { files: Location::Displaced(1), ..record(job, 0) };
+            daemon.cluster.state().jobs.merge(away);
             let failed = Return { failures, ..Return::default() };
             daemon.home_moves.returns.attempts.lock().insert(job, failed);
         }
@@ -265,6 +268,6 @@ mod tests {
     fn a_portable_job_that_was_lost_in_a_move_keeps_no_files() {
         let job = JobRecord { state: JobState::Lost, moving_to: Some(0), ..record(7, 1) };
         assert!(may_return(&job, 1));
-        assert!(!may_return(&JobRecord { is_portable: true, ..job }, 1));
+        assert!(!may_return(&JobRecord { files: Location::Portable, ..job }, 1));
     }
 }

@@ -169,7 +169,7 @@ impl Attempt<'_> {
         };
         let mut software = Provider::new(&it.files, job, to);
         let mut sender = Sender::for_move(&job.root(), &record, to, &send)?;
-        let etc = if record.is_portable_at(to) { etc::Version::of(job)? } else { None };
+        let etc = if record.files_at(to).is_portable() { etc::Version::of(job)? } else { None };
         let is_etc_sent = etc.map(|version| it.files.etc.is_sent(to, version)).unwrap_or_default();
         self.prepare(&record, etc, &is_etc_sent, &mut sender)?;
         if record.copies_files() {
@@ -224,7 +224,7 @@ impl Attempt<'_> {
         // The other moves wait for the first one's copy.
         let first = is_etc_sent.try_lock_for(it.node.time(rpc::ACTION_TIME)).filter(|it| !**it);
         let request = PrepareHome { record: record.clone(), nfs: job.nfs.clone(), etc };
-        if it.files.ask_target(to, &request, &[])?.is_none() && record.is_portable_at(to) {
+        if it.files.ask_target(to, &request, &[])?.is_none() && record.files_at(to).is_portable() {
             sender.send_configuration()?;
         }
         if let Some(mut is_sent) = first {
@@ -271,7 +271,7 @@ impl Attempt<'_> {
             && (!before.survives_command() || periodic::all_know_survivors(&self.it.jobs));
         let mark = |record: &mut JobRecord| {
             if is_same(record) {
-                (record.moving_to, record.takes_files) = (Some(self.to), before.takes_files);
+                (record.moving_to, record.files) = (Some(self.to), before.files);
                 record.both_fence = both_fence;
                 record.carried = moving::directories(self.job);
             }

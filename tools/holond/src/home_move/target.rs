@@ -3,6 +3,7 @@
 use super::handover::target::Stage;
 use super::requests::OfferHome;
 use super::{handover, HomeMoves};
+use crate::cluster::record::files::Location;
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::table::{merge, store};
@@ -108,7 +109,7 @@ pub(crate) fn prepare(
     terminal::create(&it.transfers, &record, &init)?;
     let root = format!("/proc/{}/root", init.pid);
     let create =
-        if record.is_portable_at(it.node.own()) { Receiver::new } else { Receiver::of_log };
+        if record.files_at(it.node.own()).is_portable() { Receiver::new } else { Receiver::of_log };
     let receiver = create(Path::new(&root), &log_path(job), allocator(&it.files, init))?;
     it.incoming.stages.lock().insert(job, Arc::default());
     it.files.arriving.lock().insert(
@@ -122,15 +123,16 @@ pub(crate) fn prepare(
 fn view(it: &HomeMoves, record: &JobRecord, nfs: Vec<NfsMount>) -> Result<View> {
     let (arrival, log) = (arrival(record), log_path(record.job));
     let carried = moving::prepare(&it.files, record)?;
-    Ok(if record.is_portable_at(it.node.own()) {
-        View::Portable(portable_view(&it.transfers, record, nfs, carried)?)
-    } else if record.is_carried_away() {
-        View::CarriedBack(arrival)
-    } else if record.disk_node == Some(it.node.own()) {
-        View::Returned(arrival)
-    } else {
-        let placeholders = create_root(&it.files, record.job)?;
-        View::Displaced(Displaced { placeholders, nfs, log, arrival })
+    Ok(match record.files_at(it.node.own()) {
+        Location::Portable | Location::Carried(_) => {
+            View::Portable(portable_view(&it.transfers, record, nfs, carried)?)
+        }
+        Location::Local | Location::Leaving if record.copies_files() => View::CarriedBack(arrival),
+        Location::Local | Location::Leaving => View::Returned(arrival),
+        Location::Displaced(_) => {
+            let placeholders = create_root(&it.files, record.job)?;
+            View::Displaced(Displaced { placeholders, nfs, log, arrival })
+        }
     })
 }
 
@@ -182,11 +184,9 @@ pub(super) fn become_home(
             moves: before.moves + 1,
             moved_in_run: before.restarts + 1,
             moving_to: None,
-            takes_files: false,
             both_fence: false,
-            is_portable: before.is_portable_at(own),
+            files: before.files_at(own),
             carried: moving::after_arrival(&it.files, before),
-            disk_node: before.disk_node_at(own),
             hostname: Some(hostname),
             taken_over: Some(now_rfc3339()),
             ..before.clone()
@@ -248,7 +248,7 @@ fn remove_stale_logs(it: &HomeMoves) {
         }
         let is_elsewhere = |it: &&JobRecord| it.home != own && it.moving_to != Some(own);
         let has_one_log =
-            |it: &&JobRecord| (it.is_portable || it.moves > 0) && it.restarts == it.moves;
+            |it: &&JobRecord| (it.is_portable() || it.moves > 0) && it.restarts == it.moves;
         state.jobs.all().filter(is_elsewhere).filter(has_one_log).map(|it| it.job).collect()
     };
     stale.into_iter().for_each(|job| drop(std::fs::remove_file(log_path(job))));

@@ -54,7 +54,7 @@ pub(crate) fn survey(jobs: &Jobs) -> Result<Survey, ApiError> {
 
 /// Adds what a process of a displaced job waits for.
 fn add_wait(jobs: &Jobs, row: &mut ProcessRow) {
-    let disk_node = jobs.cluster.state().jobs.get(row.job).and_then(|record| record.disk_node);
+    let disk_node = jobs.cluster.state().jobs.get(row.job).and_then(|record| record.disk_node());
     row.waits_for = disk_node.zip(jobs.node.device.as_ref()).and_then(|(slot, device)| {
         let (call, path) = device.waiting_call(row.id)?;
         Some(WaitsFor { node: jobs.node.config.name(slot), call, path })

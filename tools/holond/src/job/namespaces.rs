@@ -5,6 +5,7 @@ use super::lifecycle::{end, fence};
 use super::requests::{ReadClocks, ReadJobClocks};
 use super::writes::Scope;
 use super::{address, aliases, inits, pids, Jobs};
+use crate::cluster::record::files::Location;
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::GetJob;
 use crate::cluster::table::store;
@@ -49,7 +50,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
         if jobs.cluster.job(job).is_some_and(|now| now.moving_to.is_some()) {
             anyhow::bail!("the home of job {job} is moving");
         }
-        anyhow::ensure!(record.disk_node.is_none(), "job {job} is displaced");
+        anyhow::ensure!(record.disk_node().is_none(), "job {job} is displaced");
         let is_away = record.is_service() && record.home != jobs.node.own();
         anyhow::ensure!(!is_away, "job {job} is a service, whose processes stay on its home");
         if record.restarts > 0 {
@@ -57,7 +58,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
             store::write(&jobs.cluster);
         }
         let view = match (record.home == jobs.node.own(), &jobs.node.device) {
-            (true, _) if record.is_portable => {
+            (true, _) if record.is_portable() => {
                 // A restore could not undo a write outside the carried directories.
                 let is_periodic = record.checkpoints.every_ms.is_some();
                 let nfs =
@@ -246,13 +247,13 @@ pub(crate) fn register(
     jobs.note_activity();
     let job = init.instance.job;
     let is_arriving = awaits_arrival(init.instance, record);
-    let disk_node = if is_arriving { record.disk_node_at(init.home) } else { record.disk_node };
+    let files = if is_arriving { record.files_at(init.home) } else { record.files };
     let may_spread = record.addresses.is_empty()
         && record.checkpoints.every_ms.is_none()
-        && disk_node.is_none()
+        && files.disk_node().is_none()
         && record.account.sandbox.is_none()
         && !record.is_service();
-    let has_copies = if is_arriving { record.copies_files() } else { record.is_portable };
+    let has_copies = if is_arriving { record.copies_files() } else { record.is_portable() };
     let flags = [
         (JOB_PLACE, may_spread && !jobs.node.config.place.is_empty()),
         (JOB_BALANCE, may_spread && record.balance),
@@ -260,7 +261,7 @@ pub(crate) fn register(
         (JOB_ADDRESS, !record.addresses.is_empty()),
         (JOB_PORTABLE, has_copies),
         (JOB_TANDEM, record.checkpoints.tandem),
-        (JOB_DISPLACED, disk_node.is_some() && !has_copies),
+        (JOB_DISPLACED, matches!(files, Location::Displaced(_))),
     ];
     let flags = flags.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (flag, _)| all | flag);
     match device.job_add(job, init.home, init.pid, flags, record.account.uid) {

@@ -383,7 +383,7 @@ pub(crate) fn adopt(jobs: &Jobs) {
 
 /// The directories of a portable job in whose originals it works.
 pub(crate) fn originals(record: &JobRecord) -> Vec<PathBuf> {
-    let all = record.carried.iter().filter(|it| it.copy_on.is_none() && record.is_portable);
+    let all = record.carried.iter().filter(|it| it.copy_on.is_none() && record.is_portable());
     all.map(|it| it.path().to_owned()).collect()
 }
 

@@ -192,7 +192,7 @@ impl Members {
     /// Whether a new machine in this slot would be mistaken for its predecessor.
     fn is_referred_to(&self, slot: u32) -> bool {
         let refers = |job: &JobRecord| {
-            let has_job = [Some(job.home), job.moving_to, job.disk_node].contains(&Some(slot))
+            let has_job = [Some(job.home), job.moving_to, job.disk_node()].contains(&Some(slot))
                 || job.checkpoints.holders().contains(&slot);
             has_job && job.state != JobState::Ended
                 || job.carried.iter().any(|it| [it.node, it.copy_on].contains(&Some(slot)))

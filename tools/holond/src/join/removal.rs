@@ -30,7 +30,7 @@ impl Members {
                 .fix("see `clusterctl volume replace` and `clusterctl volume remove`")
         })?;
         let is_up = self.cluster.is_up(slot);
-        if let Some(job) = self.running_job(|it| is_up && it.disk_node == Some(slot)) {
+        if let Some(job) = self.running_job(|it| is_up && it.disk_node() == Some(slot)) {
             return Err(refused(format!("job {job} depends on its disk"))
                 .fix("wait for the end of that job, or end it with `clusterctl job kill`"));
         }

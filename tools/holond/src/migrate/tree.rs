@@ -5,6 +5,7 @@ use super::executor::{MOVE_TIME, RESULT_TIME};
 use super::outcome::{Inspection, MoveError};
 use super::{descendants, Migrator};
 use crate::cluster::nodes::load;
+use crate::cluster::record::files::Location;
 use crate::host::{ps, tasks};
 use crate::init::portable::STUB_LISTING;
 use crate::job::requests::{Prepare, SetCommand};
@@ -321,7 +322,7 @@ fn check_target(
     if to == migrator.node.own() {
         return refuse(format!("it is already on {name}"), Failure::SameNode);
     }
-    if migrator.cluster.job(process.job).is_some_and(|job| job.disk_node.is_some()) {
+    if migrator.cluster.job(process.job).is_some_and(|job| job.disk_node().is_some()) {
         let why = "its job is displaced, and moves only as a whole with `clusterctl job move`";
         return refuse(why.into(), Failure::Ineligible);
     }
@@ -361,9 +362,10 @@ fn check_target(
 /// Whether a job of this home has stubs and no node to return to, as a restored ordinary job does.
 /// The module keeps its processes here, because holonfs would serve a stub as an empty file.
 fn has_stubs(migrator: &Migrator, job: u32) -> bool {
-    let may_have = migrator.cluster.job(job).is_some_and(|it| {
-        it.is_portable && it.disk_node.is_none() && it.home == migrator.node.own()
-    });
+    let may_have = migrator
+        .cluster
+        .job(job)
+        .is_some_and(|it| it.files == Location::Portable && it.home == migrator.node.own());
     let init = migrator.jobs.inits.get(job).filter(|_| may_have);
     init.is_some_and(|it| Path::new(&format!("/proc/{}/root{STUB_LISTING}", it.pid)).exists())
 }

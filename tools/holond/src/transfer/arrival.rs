@@ -37,7 +37,7 @@ pub(crate) fn portable_view(
     // Only a process that knows the identity of an original can find its copy.
     DirBuilder::new().mode(0o711).create(&copies).with_context(|| copies.display().to_string())?;
     let (log, arrival) = (log_path(record.job), Some(arrival(record)));
-    let (will_return, copies) = (record.disk_node_at(it.node.own()).is_some(), Some(copies));
+    let will_return = record.files_at(it.node.own()).disk_node().is_some();
     let scratch = crate::job::namespaces::scratch(record);
     Ok(Portable {
         scratch,
@@ -48,7 +48,7 @@ pub(crate) fn portable_view(
         shared_etc: None,
         will_return,
         arrival,
-        copies,
+        copies: Some(copies),
     })
 }
 

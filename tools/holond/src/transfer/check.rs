@@ -1,6 +1,7 @@
 //! Decides whether a job can be moved or saved, without disturbing it.
 
 use super::Transfers;
+use crate::cluster::record::files::Location;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::{mounts, text};
 use crate::init::portable::{below, MOUNT_TABLE};
@@ -44,7 +45,7 @@ pub(crate) fn for_checkpoint(
 /// This lists directories, which the job's inotify instances would report if the module had not
 /// inspected them yet.
 pub(crate) fn add_plan(it: &Transfers, job: &mut Candidate) -> Result<(), Blocked> {
-    if job.record.takes_files {
+    if job.record.files == Location::Leaving {
         job.written_elsewhere = writers::written_elsewhere(&it.files, job.record.job);
         job.written = writers::written_by(&it.files, job);
         job.plan = Some(plan::make(job, None)?);
@@ -62,18 +63,20 @@ pub(crate) fn of_job(it: &Transfers, job: u32, takes_files: bool) -> Result<Cand
     if record.is_in_maintenance() && record.main_pid == 0 {
         return Err(refuse("it is in maintenance without its command; start or stop the service"));
     }
-    record.takes_files = takes_files && record.uses_home_disk();
-    if !record.is_portable && !record.has_log {
+    if record.uses_home_disk() {
+        record.files = if takes_files { Location::Leaving } else { Location::Local };
+    }
+    if !record.is_portable() && !record.has_log {
         has_no_client(it, &record, &init).map_err(refuse)?;
     }
     if record.workspace.is_some() {
         return Err(refuse(HAS_WORKSPACE));
     }
-    if !record.is_portable && record.has_terminal {
+    if !record.is_portable() && record.has_terminal {
         return Err(refuse("it has a terminal, which moves only with a portable job"));
     }
     // A waiting server would not accept its connections, and could not return with them.
-    if !record.is_portable && !record.addresses.is_empty() {
+    if !record.is_portable() && !record.addresses.is_empty() {
         return Err(refuse("it has an address, which moves only with a portable job"));
     }
     if record.moving_to.is_some() {
@@ -100,7 +103,7 @@ pub(crate) fn of_job(it: &Transfers, job: u32, takes_files: bool) -> Result<Cand
         candidate.nfs.retain(|it| !it.is_served_here());
     }
     has_no_own_mount(&candidate).map_err(|error| Blocked::new(Cause::Job, error))?;
-    if !candidate.record.takes_files && candidate.record.uses_home_disk() {
+    if candidate.record.files == Location::Local {
         // It sees all mounts of its home, but can open no further file while it is displaced.
         candidate.drop_unused_nfs()?;
     }
@@ -119,7 +122,9 @@ fn has_no_client(it: &Transfers, job: &JobRecord, init: &InitHandle) -> Result<(
             Err("its user is still logged in")
         }
         JobState::Running => Err("it was not started with --detach, so it depends on its client"),
-        _ if !job.takes_files => Err("it was not started with --detach, so it needs --carry"),
+        _ if job.files != Location::Leaving => {
+            Err("it was not started with --detach, so it needs --carry")
+        }
         _ => Ok(()),
     }
 }
@@ -129,8 +134,8 @@ fn mount_ids(table: &str) -> impl Iterator<Item = &str> {
 }
 
 fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
-    let known = match job.record {
-        JobRecord { is_portable: true, .. } => {
+    let known = match job.record.files {
+        Location::Portable | Location::Carried(_) => {
             let known = text::read(below(&job.root(), MOUNT_TABLE))?;
             // A tandem job is checked before each of its replies.
             if mount_ids(&known).eq(mount_ids(&mounts::text_of(job.init.pid)?)) {
@@ -138,13 +143,13 @@ fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
             }
             mounts::parse(&known)
         }
-        JobRecord { disk_node: None, .. } => mounts::table_of("self")?,
+        Location::Local | Location::Leaving => mounts::table_of("self")?,
         // The `mount` of a displaced job waits.
-        _ => return Ok(()),
+        Location::Displaced(_) => return Ok(()),
     };
     // The NFS client mounts a server's other file systems by itself.
     for mount in mounts::table_of(job.init.pid)?.iter().filter(|it| !mounts::is_nfs(it)) {
-        let is_known = known.iter().any(|it| match job.record.is_portable {
+        let is_known = known.iter().any(|it| match job.record.is_portable() {
             true => it.mnt_id == mount.mnt_id,
             // The job's mounts are copies of the node's, except that it has its own `/proc`.
             false if mount.mount_point.starts_with("/proc") => true,

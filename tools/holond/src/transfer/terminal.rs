@@ -114,7 +114,7 @@ pub(crate) fn remove_stale(it: &Transfers) {
     let own = it.node.own();
     let is_stale = |record: JobRecord| {
         let is_coming = record.moving_to == Some(own) && !record.state.is_over();
-        record.is_portable && record.home != own && !is_coming
+        record.is_portable() && record.home != own && !is_coming
     };
     for job in it.jobs.sessions.left_jobs() {
         if it.cluster.job(job).is_some_and(is_stale) {

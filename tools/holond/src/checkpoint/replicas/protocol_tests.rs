@@ -10,6 +10,7 @@ use crate::checkpoint_file::{Content, Reader, Writer};
 use crate::cluster::failover::evidence;
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::checkpoints::{FileId, LogMark, Stored};
+use crate::cluster::record::files::Location;
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ResumeJob, Resumption, TakeOver};
@@ -281,7 +282,7 @@ fn a_job_that_survives_its_command_is_restartable_until_a_majority_knows_of_its_
 #[test]
 fn an_exit_is_reported_only_when_no_node_would_restart_the_job() {
     let nodes = Nodes::new();
-    nodes.change_everywhere(|it| (it.state, it.is_portable) = (JobState::Running, true));
+    nodes.change_everywhere(|it| (it.state, it.files) = (JobState::Running, Location::Portable));
     let (jobs, config) = (&nodes.all[0].jobs, &nodes.all[0].node.config);
     nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
     end::main_ended(jobs, JOB, nodes.job(0).main_pid, 0);
@@ -318,7 +319,7 @@ fn the_checkpoint_outlasts_results_that_are_not_safe() {
     let mut nodes = Nodes::new();
     nodes.store(b"1").expect("stored");
     nodes.change_everywhere(|it| {
-        (it.state, it.status, it.is_portable) = (JobState::Finishing, Some(0), true);
+        (it.state, it.status, it.files) = (JobState::Finishing, Some(0), Location::Portable);
         it.ending.sync_error = Some((0, "Input/output error".into()));
     });
     end::finish_if_empty(&nodes.all[0].jobs, JOB);

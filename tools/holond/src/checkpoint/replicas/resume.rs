@@ -81,7 +81,7 @@ pub(super) fn next_run(before: &JobRecord, mut last: Stored, own: u32) -> JobRec
         status: None,
         ended: None,
         moving_to: None,
-        takes_files: false,
+        files: before.files.at_rest(),
         both_fence: false,
         taken_over: Some(now_rfc3339()),
         oom_kills: Vec::new(),

@@ -75,7 +75,7 @@ pub(crate) fn start(
     if record.account.uid != account.uid {
         return Err(refuse(format!("the job belongs to {}", record.account.name)));
     }
-    if let Some(disk) = record.disk_node.map(|slot| jobs.node.config.name(slot)) {
+    if let Some(disk) = record.disk_node().map(|slot| jobs.node.config.name(slot)) {
         if record.is_displaced() {
             return Err(refuse(format!("it is displaced from {disk}, which has its files"))
                 .fix("try again when it has returned"));
@@ -95,7 +95,7 @@ pub(crate) fn start(
         // The job's user controls the command, and must not gain root's limits through it.
         spec.limits.clone_from(&record.limits);
     }
-    let streams = match spec.terminal.filter(|_| record.is_portable) {
+    let streams = match spec.terminal.filter(|_| record.is_portable()) {
         Some(size) => stdio::extra_portable_terminal(init.pid, account.uid, size),
         None => stdio::attended(&spec, account.uid, fds),
     };

@@ -9,6 +9,7 @@ use super::{end, start};
 use crate::cluster::condition;
 use crate::cluster::failover::takeover::{self, Unclaimed};
 use crate::cluster::listener::Superseded;
+use crate::cluster::record::files::Location;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::ResumeJob;
 use crate::host::time::now_rfc3339;
@@ -144,8 +145,8 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, proposed: JobRecord) -> Result<(), Ap
         record.change_service(|it| it.failed_on = seen.failed_on);
     }
     // Like any restarted job, it uses the disk of its new home.
-    if record.disk_node.take().is_some() {
-        (record.is_portable, record.carried) = (false, Vec::new());
+    if record.disk_node().is_some() {
+        (record.files, record.carried) = (Location::Local, Vec::new());
     }
     record.taken_over = Some(now_rfc3339());
     claim(jobs, &record)?;

@@ -86,6 +86,7 @@ fn join(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::files::Location;
     use crate::cluster::record::tests::record;
 
     #[test]
@@ -96,7 +97,8 @@ mod tests {
         for other in [record(1, 0), login(2, 1, JobState::Running), login(3, 0, JobState::Ended)] {
             jobs.cluster.state().jobs.merge(other);
         }
-        let visitor = JobRecord { disk_node: Some(1), ..login(5, 0, JobState::Finishing) };
+        let visitor =
+            JobRecord { files: Location::Displaced(1), ..login(5, 0, JobState::Finishing) };
         jobs.cluster.state().jobs.merge(visitor);
         assert_eq!(shared_job(&jobs, 0), None);
         jobs.cluster.state().jobs.merge(login(4, 0, JobState::Finishing));

@@ -60,7 +60,7 @@ pub(crate) fn release_all() {
 
 /// Whether a job sees the `/dev/shm` of the node in this slot, or will when it has returned.
 fn uses_files_of(record: &JobRecord, slot: u32) -> bool {
-    match record.disk_node {
+    match record.disk_node() {
         // A job that counts as lost is still running if its temporary home was only cut off.
         Some(disk) => disk == slot && record.state != JobState::Ended,
         None => record.home == slot && record.uses_home_disk() && !record.state.is_over(),
@@ -112,17 +112,18 @@ fn unit(uid: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::files::Location;
     use crate::cluster::record::tests::record;
 
     #[test]
     fn only_the_node_with_a_jobs_files_needs_a_session() {
         let nodes = |job: JobRecord| [0, 1].map(|slot| uses_files_of(&job, slot));
-        let job = |state, disk_node| JobRecord { state, disk_node, ..record(7, 0) };
-        assert_eq!(nodes(job(JobState::Starting, None)), [true, false]);
-        assert_eq!(nodes(job(JobState::Finishing, None)), [true, false]);
-        assert_eq!(nodes(job(JobState::Ended, None)), [false, false]);
-        assert_eq!(nodes(job(JobState::Running, Some(1))), [false, true]);
-        assert_eq!(nodes(job(JobState::Ended, Some(1))), [false, false]);
-        assert_eq!(nodes(JobRecord { is_portable: true, ..record(7, 0) }), [false, false]);
+        let job = |state, files| JobRecord { state, files, ..record(7, 0) };
+        assert_eq!(nodes(job(JobState::Starting, Location::Local)), [true, false]);
+        assert_eq!(nodes(job(JobState::Finishing, Location::Local)), [true, false]);
+        assert_eq!(nodes(job(JobState::Ended, Location::Local)), [false, false]);
+        assert_eq!(nodes(job(JobState::Running, Location::Displaced(1))), [false, true]);
+        assert_eq!(nodes(job(JobState::Ended, Location::Displaced(1))), [false, false]);
+        assert_eq!(nodes(JobRecord { files: Location::Portable, ..record(7, 0) }), [false, false]);
     }
 }

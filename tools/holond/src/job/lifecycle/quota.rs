@@ -20,7 +20,7 @@ const GRANTS_LEN_MAX: usize = 32 << 20;
 /// About how much a job can add to the replicated log.
 fn grant_len(record: &JobRecord) -> usize {
     const FIXED_LEN: usize = 1 << 10;
-    if record.restart != Restart::Exec && !record.is_portable && record.checkpoints.is_unused() {
+    if record.restart != Restart::Exec && !record.is_portable() && record.checkpoints.is_unused() {
         return 0;
     }
     let command = record.is_service().then_some((&record.spec, &record.command));

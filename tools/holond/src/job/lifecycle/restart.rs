@@ -77,7 +77,7 @@ pub(crate) fn attempt(jobs: &Arc<Jobs>, job: u32, pid: u32) -> Outcome {
         (!is_final).then(|| state.jobs.run_is_replaced(jobs.node.own(), job, pid)).flatten()
     };
     let Some(record) = starting else { return Outcome::Declined };
-    if record.disk_node.is_some() {
+    if record.disk_node().is_some() {
         // A displaced job has no files here to start a program from, so it needs new namespaces.
         failure::fence(jobs, job, "its command lost memory with another node");
         return Outcome::Handled;
@@ -205,6 +205,7 @@ fn end_old_run(jobs: &Jobs, record: &JobRecord) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::files::Location;
     use crate::cluster::record::tests::record;
 
     const PID: u32 = 17;
@@ -257,7 +258,7 @@ mod tests {
     fn a_partial_loss_restarts_a_finishing_job_only_if_it_survives_its_command() {
         for (run, next) in [(None, JobState::Finishing), (Some(0), JobState::Fenced)] {
             let jobs = jobs_with(|record| {
-                (record.state, record.disk_node) = (JobState::Finishing, Some(1));
+                (record.state, record.files) = (JobState::Finishing, Location::Displaced(1));
                 record.checkpoints.surviving_run = run;
             });
             attempt(&jobs, 3, PID);
@@ -267,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_displaced_job_is_fenced_for_a_takeover() {
-        let jobs = jobs_with(|record| record.disk_node = Some(1));
+        let jobs = jobs_with(|record| record.files = Location::Displaced(1));
         assert_eq!((attempt(&jobs, 3, PID), state(&jobs)), (Outcome::Handled, JobState::Fenced));
     }
 }

@@ -216,7 +216,7 @@ fn open(it: &JobFiles, request: OpenDirectory, from: u32) -> Result<Id> {
         }
     };
     let (encoded, listing) = Default::default();
-    let is_portable = purpose == Purpose::Arrival && record.is_portable_at(it.node.own());
+    let is_portable = purpose == Purpose::Arrival && record.files_at(it.node.own()).is_portable();
     let fallback = is_portable.then_some((job, record.restarts, index));
     let destination =
         Destination { target, purpose, encoded, listing, is_exact: false, is_asked, fallback };
@@ -254,7 +254,7 @@ fn own_target(
             if let Some(why) = record.account.stranger(&home, it.node.name()) {
                 bail!(why);
             }
-            if record.disk_node.is_some() {
+            if record.disk_node().is_some() {
                 displace::require_disk(it, record)?;
             }
             return Ok(Target::Original(Original::open(it, record, index, false)?.into()));

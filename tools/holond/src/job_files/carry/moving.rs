@@ -95,7 +95,7 @@ impl<'a> Departure<'a> {
     fn pass(&mut self, is_frozen: bool) -> Result<(), Blocked> {
         let pass = Pass::new(self.job, is_frozen)?;
         let is_return = self.feeds.iter().any(|it| it.0.node == Some(self.to));
-        let has_fallback = self.job.record.is_portable_at(self.to);
+        let has_fallback = self.job.record.files_at(self.to).is_portable();
         let blocked = |error: anyhow::Error| match error.downcast_ref() {
             // The next attempt gives the job a private copy there.
             Some(Rejected { is_conflict: true, .. }) if has_fallback => {
@@ -194,7 +194,7 @@ pub(crate) fn prepare(it: &JobFiles, record: &JobRecord) -> Result<Vec<CarriedMo
             ensure!(!has_failed, "its changes conflict with others");
             usable_original(it, record, index, false)?.check_readable()
         };
-        let is_original = !record.is_portable_at(own)
+        let is_original = !record.files_at(own).is_portable()
             || carried.node == Some(own) && check().inspect_err(log).is_ok();
         if !is_original {
             place.create_parent()?;
@@ -202,7 +202,7 @@ pub(crate) fn prepare(it: &JobFiles, record: &JobRecord) -> Result<Vec<CarriedMo
         }
         mounts.push(mount(&it.node, record, index, !is_original));
     }
-    if !mounts.is_empty() && record.disk_node_at(own).is_some() && record.spec.is_some() {
+    if !mounts.is_empty() && record.files_at(own).disk_node().is_some() && record.spec.is_some() {
         lost::note_run(it, record)?;
     }
     Ok(mounts)
@@ -217,5 +217,6 @@ pub(crate) fn after_arrival(it: &JobFiles, before: &JobRecord) -> Vec<Carried> {
         let changes = replaced::reported(&place).or_else(|| carried.changes.clone());
         Carried { copy_on, problem: None, changes, ..carried.clone() }
     };
-    before.carried.iter().enumerate().filter(|_| before.is_portable_at(own)).map(here).collect()
+    let is_portable = before.files_at(own).is_portable();
+    before.carried.iter().enumerate().filter(|_| is_portable).map(here).collect()
 }

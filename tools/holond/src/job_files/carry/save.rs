@@ -207,7 +207,7 @@ impl Saver<'_> {
                 entries: entries(listing),
             });
         }
-        if job.record.is_portable {
+        if job.record.is_portable() {
             for tree in Tree::of_store(&job.root(), &SCRATCH)? {
                 let scan = Scan { is_frozen, ..Scan::ORIGINAL };
                 files.temporary.push(entries(self.tree(Path::new(tree.name), tree, scan)?));

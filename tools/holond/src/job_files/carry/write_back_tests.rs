@@ -15,6 +15,7 @@ use super::{kept_store, locks, lost, replaced};
 use crate::checkpoint_file::{Reader, Writer};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::checkpoints::{Lent, Stored};
+use crate::cluster::record::files::Location;
 use crate::cluster::record::{tests::record, JobRecord, JobState};
 use crate::cluster::table::store;
 use crate::host::restrictions::Restrictions;
@@ -107,7 +108,7 @@ impl Bench {
         let original = top.path().join("work");
         let (account, carried) =
             (account("nobody").expect("everywhere"), vec![Carried::new(&original, 0, is_partial)]);
-        let job = JobRecord { account, carried, is_portable: true, ..record(JOB, 0) };
+        let job = JobRecord { account, carried, files: Location::Portable, ..record(JOB, 0) };
         let copy = Place::of(&it.node, &job, 0).copy();
         it.cluster.state().jobs.merge(job);
         Self { top, it, original, copy, taken }

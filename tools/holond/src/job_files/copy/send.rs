@@ -74,7 +74,7 @@ impl<'a> Sender<'a> {
         to: u32,
         send: Send<'a>,
     ) -> Result<Self, Blocked> {
-        let mut this = match record.is_portable && record.is_portable_at(to) {
+        let mut this = match record.is_portable() && record.files_at(to).is_portable() {
             true => Self::new(root, record.job, send)?,
             false => Self::of_log(root, record.job, send),
         };

@@ -43,7 +43,7 @@ pub(crate) fn create_root(it: &JobFiles, job: u32) -> Result<PathBuf> {
 /// Where the daemon finds the file that a job has under `path`.
 pub(crate) fn place(it: &JobFiles, job: u32, path: &Path) -> Result<PathBuf> {
     ensure!(path.components().all(|part| part != Component::ParentDir), "invalid path");
-    let is_returning = |record: JobRecord| record.disk_node == Some(it.node.own());
+    let is_returning = |record: JobRecord| record.disk_node() == Some(it.node.own());
     if it.cluster.job(job).is_some_and(is_returning) {
         ensure!(path.starts_with(replaced_dir(job)), "invalid path");
         let copies = below(&replaced_dir(job), COPIES_DIR);

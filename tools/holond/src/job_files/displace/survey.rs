@@ -85,7 +85,7 @@ impl UsedFile {
     /// Like [`Self::copy`], for a job whose home moves to the node in slot `to`.
     pub(crate) fn copy_at(&self, job: &JobRecord, to: u32) -> Self {
         let mut copy = self.copy();
-        if job.disk_node == Some(to) {
+        if job.disk_node() == Some(to) {
             copy.path = below(&replaced_dir(job.job), copy.path()).as_os_str().into();
         }
         copy
@@ -172,7 +172,7 @@ fn describe(
         true => Some((data.len(), it.digests.of(&open_regular(file)?, path)?.hash)),
         false => None,
     };
-    let identity = if job.record.disk_node.is_some() {
+    let identity = if job.record.disk_node().is_some() {
         Identity::behind(&link_to(file)).context("its placeholder is damaged")?
     } else {
         let fs = fstatfs(file)?.filesystem_type();

@@ -63,11 +63,11 @@ pub(crate) fn check(it: &JobFiles, job: &Candidate, to: u32) -> Result<(), Block
     let files = if record.copies_files() { Vec::new() } else { survey::files(it, job)?.0 };
     let is_saved_for_root = |other: &JobRecord| {
         let may_leave = other.uses_home_disk() && other.has_log && !other.has_terminal;
-        let disk = other.disk_node.or(may_leave.then_some(other.home));
+        let disk = other.disk_node().or(may_leave.then_some(other.home));
         other.account.uid == 0 && !other.state.is_over() && disk == Some(it.node.own())
     };
     let beside_root = it.cluster.state().jobs.all().any(is_saved_for_root);
-    match record.disk_node {
+    match record.disk_node() {
         None => temporary::Store::of(it, &record.account)
             .check(beside_root)
             .map_err(|error| Blocked::new(Cause::Job, error)),
@@ -158,7 +158,7 @@ pub(crate) fn arriving(it: &JobFiles, job: u32) -> Result<(JobRecord, bool)> {
     let own = Some(it.node.own());
     let record = it.cluster.job(job).filter(|record| record.moving_to == own);
     let record = record.context("it does not expect the job")?;
-    let is_return = record.disk_node == own;
+    let is_return = record.disk_node() == own;
     Ok((record, is_return))
 }
 

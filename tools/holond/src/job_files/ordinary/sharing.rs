@@ -79,7 +79,7 @@ fn footprint(jobs: &Jobs, record: &JobRecord, nfs: &[PathBuf]) -> Option<Footpri
     pids.retain(|pid| *pid != init.pid && (record.has_log || !waits_for_user(*pid)));
     let (usage, originals) = (Usage::of_processes(pids), writes::originals(record));
     // Every home has the same files on NFS, unless the job carries them.
-    let is_copied = |path: &PathBuf| match record.is_portable {
+    let is_copied = |path: &PathBuf| match record.is_portable() {
         true => originals.iter().any(|top| path.starts_with(top)),
         false => !is_of_the_node(path) && !nfs.iter().any(|top| path.starts_with(top)),
     };
@@ -90,7 +90,7 @@ fn footprint(jobs: &Jobs, record: &JobRecord, nfs: &[PathBuf]) -> Option<Footpri
                 || TEMPORARY.iter().any(|it| path == Path::new(it))
                 || usage.temporary.contains(path)
         };
-        let working = if record.is_portable { &originals } else { &usage.working };
+        let working = if record.is_portable() { &originals } else { &usage.working };
         let is_own = |path: &&PathBuf| is_copied(path) && !is_common(path);
         let may_write = |path: &PathBuf| {
             faccessat(AT_FDCWD, path, AccessFlags::W_OK, AtFlags::AT_EACCESS).is_ok()

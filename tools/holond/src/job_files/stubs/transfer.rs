@@ -4,6 +4,7 @@ use super::create;
 use super::identities::{self, OpenFile, Renumbered};
 use super::listing::{self, Directory};
 use crate::checkpoint_file::{Reader, Writer};
+use crate::cluster::record::files::Location;
 use crate::host::rights;
 use crate::job::carried::Place;
 use crate::job_files::arriving;
@@ -62,10 +63,10 @@ pub(crate) fn send(
     if record.carried.is_empty() && value.surroundings.is_empty() && has_no_aliases() {
         return Ok(());
     }
-    if record.disk_node == Some(to) {
+    if record.disk_node() == Some(to) {
         value.surroundings.clear();
     }
-    let waits = !record.is_portable || record.disk_node.is_some();
+    let waits = record.files != Location::Portable;
     it.ask_target(to, &SetContinuity { job: record.job, value, waits }, &[])
 }
 
@@ -85,7 +86,7 @@ impl Continuity {
         // A shared disk can have another device number on each node.
         carried.extend(job.record.volumes().iter().map(|name| crate::volume::mount_point(name)));
         carried.extend(crate::job::namespaces::scratch(&job.record).paths);
-        let surroundings = match job.record.is_portable {
+        let surroundings = match job.record.is_portable() {
             true => create::stored(&job.root()),
             false => listing::around(job, &carried),
         };
@@ -114,7 +115,8 @@ impl Continuity {
 
     /// Applies it to a restored job that has all its files, and no process yet.
     pub(crate) fn install(&self, it: &JobFiles, job: u32, unnamed: &[Renumbered]) -> Result<()> {
-        self.apply(it, job, it.cluster.job(job).is_some_and(|it| it.disk_node.is_some()), unnamed)
+        let waits = it.cluster.job(job).is_some_and(|it| it.disk_node().is_some());
+        self.apply(it, job, waits, unnamed)
     }
 
     fn apply(&self, it: &JobFiles, job: u32, waits: bool, unnamed: &[Renumbered]) -> Result<()> {

@@ -49,7 +49,7 @@ pub(super) fn sync(jobs: &Jobs, record: &JobRecord) {
 /// A directory on each file system that may have results of the job.
 fn directories(jobs: &Jobs, record: &JobRecord) -> Vec<File> {
     let own = Some(jobs.node.own());
-    let (mut all, mut is_complete) = (Vec::new(), record.is_portable);
+    let (mut all, mut is_complete) = (Vec::new(), record.is_portable());
     for (index, carried) in record.carried.iter().enumerate() {
         let opened = match carried.copy_on {
             None if carried.node == own => {

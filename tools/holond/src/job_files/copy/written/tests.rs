@@ -139,7 +139,6 @@ fn the_last_pass_of_a_move_reads_only_the_end_of_a_file_and_of_the_log() -> Resu
     let (_alone, job) = (ALONE.lock(), Job::new(0, 20 * MIB)?);
     let record = crate::cluster::record::JobRecord {
         has_log: true,
-        is_portable: false,
         ..crate::cluster::record::tests::record(1, 0)
     };
     let root = tempfile::tempdir_in("/var/tmp")?;
