@@ -146,6 +146,10 @@ pub(crate) struct JobRecord {
     /// Whether both nodes of that move fence the job, which those of release 0.1.0 do not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) both_fence: bool,
+    /// Whether an ordinary job has last left its disk node on request, and not in a drain. It then
+    /// returns only for a file that it has left behind.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) stays_away: bool,
     /// The login UID of its command. It is kept outside `account`, whose new fields an older node
     /// would drop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -378,6 +382,7 @@ pub(crate) mod tests {
             moved_in_run: 0,
             moving_to: None,
             both_fence: false,
+            stays_away: false,
             login_uid: None,
             is_login: false,
             node_cpus: false,
