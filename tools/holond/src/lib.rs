@@ -36,7 +36,6 @@
 mod attach;
 mod balance;
 mod checkpoint;
-mod checkpoint_file;
 mod cluster;
 pub mod config;
 pub mod daemon;
@@ -69,3 +68,5 @@ pub mod wireguard;
 
 pub use cluster::membership::force_membership;
 pub use kernel::restart_block::{sleep_in, Sleep};
+
+use holon_checkpoint_file as checkpoint_file;

@@ -92,6 +92,7 @@ const AREAS: &[(&str, &[&str])] = &[
     ("tools/holond/src/lending/", &["lend-"]),
     ("tools/holond/src/transfer/", &["home-", "checkpoint-"]),
     ("tools/holond/src/checkpoint/", &["checkpoint-"]),
+    ("tools/checkpoint-file/src/", &["checkpoint-"]),
     ("tools/holond/src/job_files/ordinary/", &["drain-", "reboot-carried"]),
     ("tools/holond/src/balance/", BALANCE),
     ("tools/holond/src/balance/services", &["service-placement"]),

@@ -19,7 +19,7 @@ use serde_json::Value;
 use crate::Offence;
 
 /// A crate of ours and which of ours it may use.
-const EDGES: [(&str, &[&str]); 22] = [
+const EDGES: [(&str, &[&str]); 23] = [
     ("netproto", &[]),
     ("vm-remote", &["netproto"]),
     ("ckpt", &["netproto"]),
@@ -29,10 +29,21 @@ const EDGES: [(&str, &[&str]); 22] = [
     ("holon", &["kapi", "holon-uapi", "netproto", "vm-remote", "ckpt", "sched-migrate"]),
     ("holon-devtest", &["holon-simkit", "holon-uapi", "netproto"]),
     ("holon-api", &["holon-filetree"]),
+    ("holon-checkpoint-file", &["holon-simkit"]),
     ("holon-cli", &["holon-api"]),
     ("holon-filetree", &["holon-simkit"]),
     ("holon-workspace", &["holon-filetree"]),
-    ("clusterctl", &["holon-api", "holon-cli", "holon-filetree", "holon-workspace", "holon-uapi"]),
+    (
+        "clusterctl",
+        &[
+            "holon-api",
+            "holon-checkpoint-file",
+            "holon-cli",
+            "holon-filetree",
+            "holon-workspace",
+            "holon-uapi",
+        ],
+    ),
     ("holon-cluster-state", &[]),
     ("holon-raft", &[]),
     (
@@ -40,6 +51,7 @@ const EDGES: [(&str, &[&str]); 22] = [
         &[
             "holon-cluster-state",
             "holon-api",
+            "holon-checkpoint-file",
             "holon-cli",
             "holon-filetree",
             "holon-raft",

@@ -5,7 +5,6 @@
 
 use super::save;
 use super::Checkpoints;
-use crate::checkpoint_file::{Sink, Writer};
 use crate::host::rights::as_user;
 use crate::host::tasks;
 use crate::host::users::Account;
@@ -16,6 +15,7 @@ use anyhow::{anyhow, ensure, Context, Result};
 use crossbeam_channel::{bounded, Receiver, Sender};
 use holon_api::rows::JobSaved;
 use holon_api::ApiError;
+use holon_checkpoint_file::{Sink, Writer};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;

@@ -13,7 +13,6 @@ mod tests;
 
 use self::saved::Saved;
 use super::Checkpoints;
-use crate::checkpoint_file::Reader;
 use crate::cluster::record::files::Location;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
@@ -29,6 +28,7 @@ use crate::transfer::{ports, terminal};
 use anyhow::{ensure, Context, Result};
 use holon_api::request::{Restart, RunSpec};
 use holon_api::{ApiError, Code, ProcessId};
+use holon_checkpoint_file::Reader;
 use std::sync::Arc;
 
 const CANNOT_RESTORE: &str = "cannot restore the checkpoint";

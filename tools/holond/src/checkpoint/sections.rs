@@ -3,8 +3,8 @@
 //! These types are a stored format: a field may be added with a default, but never be renamed or
 //! given another meaning. Whatever is read from an exported file is untrusted.
 
-use crate::checkpoint_file::Content;
 use holon_api::arg::Arg;
+use holon_checkpoint_file::Content;
 use serde::{Deserialize, Serialize};
 
 /// Has a [`Job`].

@@ -50,12 +50,6 @@ fn restrict_mount(path: &std::path::Path, attr_set: u64, is_recursive: bool) -> 
     Errno::result(result).map(drop)
 }
 
-/// Starts to write a range of a file to its disk. The next `fsync` reports any error.
-pub(crate) fn start_writeback(file: BorrowedFd<'_>, start: i64, len: i64) {
-    // SAFETY: the call takes no pointer.
-    unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, libc::SYNC_FILE_RANGE_WRITE) };
-}
-
 fn thread_count() -> usize {
     std::fs::read_dir("/proc/self/task").map_or(1, Iterator::count)
 }

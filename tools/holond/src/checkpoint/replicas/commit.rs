@@ -8,7 +8,6 @@ use super::disk::{self, Output};
 use super::share::Bounded;
 use super::state::{Chain, Work};
 use crate::checkpoint::save::Saved;
-use crate::checkpoint_file::{Commit, Format, Writer};
 use crate::cluster::failover::takeover;
 use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::JobRecord;
@@ -20,6 +19,7 @@ use crate::job::logs::held;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::Progress;
 use anyhow::{ensure, Context, Result};
+use holon_checkpoint_file::{Commit, Format, Writer};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

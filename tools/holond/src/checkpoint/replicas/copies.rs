@@ -2,7 +2,6 @@
 //! needs only the bytes after it.
 
 use super::disk::{self, Output};
-use crate::checkpoint_file::{Commit, Format, Reader, Sink};
 use crate::cluster::nodes::load::time_for_memory;
 use crate::cluster::nodes::load::GetLoad;
 use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
@@ -13,6 +12,7 @@ use crate::job_files::Progress;
 use crate::rpc::{request, CallError, ACTION_TIME, QUERY_TIME};
 use crate::transfer::turns::MOVE_TIME;
 use anyhow::{anyhow, ensure, Result};
+use holon_checkpoint_file::{Commit, Format, Reader, Sink};
 use lz4_flex::block as lz4;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -210,8 +210,8 @@ pub(crate) fn place(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkpoint_file::Writer;
     use crate::rpc::Envelope;
+    use holon_checkpoint_file::Writer;
 
     #[test]
     fn pieces_go_only_to_a_node_that_is_known_to_read_them() -> Result<()> {

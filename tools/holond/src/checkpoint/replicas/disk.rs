@@ -1,11 +1,11 @@
 //! The checkpoint files on this node, which only root can read.
 
-use crate::checkpoint_file::{Commit, Reader, Sink};
 use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::job_files::Progress;
 use crate::node::Node;
 use anyhow::{ensure, Context, Result};
+use holon_checkpoint_file::{Commit, Reader, Sink};
 use holon_filetree::Capacity;
 use std::cmp::Ordering;
 use std::fs::{self, DirBuilder, File, OpenOptions};

@@ -4,7 +4,6 @@ use super::state::{Timer, Work};
 use super::{copies, disk, keeper, seed};
 use crate::checkpoint::restore;
 use crate::checkpoint::Checkpoints;
-use crate::checkpoint_file::Reader;
 use crate::cluster::failover::{evidence, takeover};
 use crate::cluster::record::checkpoints::{Restored, Stored};
 use crate::cluster::record::{JobRecord, JobState};
@@ -18,6 +17,7 @@ use crate::rpc::{CallError, ACTION_TIME};
 use crate::transfer::ports;
 use holon_api::rows::EventRow;
 use holon_api::{ApiError, Code, EventKind, EXIT_NODE_LOST};
+use holon_checkpoint_file::Reader;
 use std::time::Duration;
 
 /// How often a job is restored from one checkpoint. It may itself be what makes its homes fail.

@@ -7,11 +7,11 @@
 use super::commit;
 use super::state::Chain;
 use crate::checkpoint::sections::{Processes, SystemFile, PROCESSES, SYSTEM_FILES};
-use crate::checkpoint_file::{Reader, Writer};
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::job_files::{carry, kernel_state};
 use anyhow::Result;
+use holon_checkpoint_file::{Reader, Writer};
 use std::sync::Arc;
 use std::thread;
 

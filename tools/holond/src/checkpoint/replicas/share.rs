@@ -1,9 +1,9 @@
 //! Keeps one user's checkpoints from taking all the space of a node.
 
 use super::disk::{self, Output};
-use crate::checkpoint_file::Sink;
 use crate::cluster::Cluster;
 use anyhow::{ensure, Result};
+use holon_checkpoint_file::Sink;
 use holon_filetree::Capacity;
 use std::sync::Arc;
 

@@ -2,11 +2,11 @@
 //! restart, after which the next checkpoint begins a new file.
 
 use crate::checkpoint::save;
-use crate::checkpoint_file::Writer;
 use crate::cluster::record::checkpoints::{FileId, Stored};
 use crate::cluster::record::JobRecord;
 use crate::host::time::age;
 use crate::job_files::Progress;
+use holon_checkpoint_file::Writer;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -9,10 +9,10 @@ use super::processes::{Processes, RESERVE_DIVISOR};
 use super::saved::Saved;
 use crate::checkpoint::sections;
 use crate::checkpoint::Checkpoints;
-use crate::checkpoint_file::Writer;
 use crate::cluster::record::JobRecord;
 use crate::job_files::Audience;
 use anyhow::{ensure, Result};
+use holon_checkpoint_file::Writer;
 
 /// Checks the complete checkpoint that `writer` has of a job of this home.
 pub(crate) fn check(

@@ -2,10 +2,10 @@
 
 use super::saved::Saved;
 use crate::checkpoint::Checkpoints;
-use crate::checkpoint_file::Reader;
 use crate::cluster::record::JobRecord;
 use crate::job_files::Audience;
 use anyhow::{ensure, Result};
+use holon_checkpoint_file::Reader;
 
 /// Confines it like an exported file, and also to what the job had when it was started.
 pub(super) fn read<'a>(it: &Checkpoints, reader: &'a Reader, job: &JobRecord) -> Result<Saved<'a>> {

@@ -2,7 +2,6 @@
 
 use super::{limits, refused, rights};
 use crate::checkpoint::sections;
-use crate::checkpoint_file::{Content, Reader};
 use crate::cluster::record::log_path;
 use crate::host::clock::Clocks;
 use crate::host::seccomp;
@@ -18,6 +17,7 @@ use ckpt::stored::Images;
 use ckpt::{Body, DecodeError, Manifest};
 use holon_api::request::{Limit, Resources};
 use holon_api::ApiError;
+use holon_checkpoint_file::{Content, Reader};
 use holon_uapi::restore::{Extent, CONFINED, ONLY_CHECK, ZEROS};
 use nix::errno::Errno;
 use procfs::{Current, Meminfo};

@@ -5,7 +5,6 @@ use super::software::Software;
 use super::{device, refused, rights};
 use crate::checkpoint::sections;
 use crate::checkpoint::Checkpoints;
-use crate::checkpoint_file::Reader;
 use crate::host::mounts::{self, NfsMount};
 use crate::host::rights::as_user;
 use crate::host::users::Account;
@@ -19,6 +18,7 @@ use anyhow::{ensure, Context, Result};
 use holon_api::arg::shortened;
 use holon_api::request::Limit;
 use holon_api::ApiError;
+use holon_checkpoint_file::Reader;
 
 const HOSTNAME_LEN_MAX: usize = 64;
 const MOUNTS_MAX: usize = 1024;

@@ -2,7 +2,6 @@
 //! differs on this node, as in a move of its home.
 
 use crate::checkpoint::sections::{SystemFile, SYSTEM_FILES};
-use crate::checkpoint_file::{Content, Reader};
 use crate::host::rights::as_user;
 use crate::host::users::Account;
 use crate::init::portable::below;
@@ -13,6 +12,7 @@ use crate::job_files::Audience;
 use anyhow::{ensure, Context, Result};
 use ckpt::limits::{PAGE_LEN, PATH_LEN_MAX};
 use ckpt::object::fs::{copy_path, Inode, COPIES_DIR};
+use holon_checkpoint_file::{Content, Reader};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt;

@@ -2,12 +2,12 @@
 
 use super::processes::Processes;
 use super::saved::Saved;
-use crate::checkpoint_file::Reader;
 use crate::cluster::record::log_path;
 use crate::host::users::account;
 use crate::job_files::Audience;
 use ckpt::object::change::Span;
 use ckpt::object::fd::FileKind;
+use holon_checkpoint_file::Reader;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 

@@ -1,9 +1,9 @@
 //! Saves only what a tandem job has appended to its log, so that its pause does not grow with it.
 
-use crate::checkpoint_file::{Content, Writer, BLOCK_LEN};
 use crate::cluster::record::checkpoints::LogMark;
 use crate::job::logs::held_log;
 use anyhow::{ensure, Result};
+use holon_checkpoint_file::{Content, Writer, BLOCK_LEN};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 

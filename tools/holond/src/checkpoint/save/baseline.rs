@@ -3,9 +3,9 @@
 
 use super::memory::watch;
 use super::room::Room;
-use crate::checkpoint_file::Content;
 use crate::host::tasks;
 use crate::kernel::save::Saving;
+use holon_checkpoint_file::Content;
 use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{channel, Receiver, Sender};
 

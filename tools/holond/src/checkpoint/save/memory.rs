@@ -1,10 +1,10 @@
 //! Saves the private memory of a frozen job, and decides when the job resumes.
 
 use super::room::Room;
-use crate::checkpoint_file::{Content, Extent, Writer};
 use crate::job_files::Progress;
 use crate::kernel::save::{Frozen, Pages, Saving};
 use anyhow::{anyhow, ensure, Context, Result};
+use holon_checkpoint_file::{Content, Extent, Writer};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;

@@ -3,7 +3,6 @@
 
 use crate::checkpoint::sections::SystemFile;
 use crate::checkpoint::Checkpoints;
-use crate::checkpoint_file::{Content, Writer};
 use crate::host::rights;
 use crate::host::users::Account;
 use crate::job_files::blocked::{Blocked, Cause};
@@ -11,6 +10,7 @@ use crate::job_files::candidate::{open_regular, Candidate};
 use crate::job_files::displace::UsedFile;
 use crate::job_files::libraries;
 use anyhow::{ensure, Context, Result};
+use holon_checkpoint_file::{Content, Writer};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Read;

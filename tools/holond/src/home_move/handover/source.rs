@@ -4,7 +4,6 @@ use super::target::{CheckProcesses, ResumeProcesses, WriteProcesses, CHUNK_LEN};
 use super::{pack, Steps};
 use crate::checkpoint::restore::draft;
 use crate::checkpoint::save;
-use crate::checkpoint_file::{Sink, Writer};
 use crate::cluster::Cluster;
 use crate::home_move::HomeMoves;
 use crate::job::lifecycle::end;
@@ -17,6 +16,7 @@ use crate::rpc::ACTION_TIME;
 use crate::volume;
 use anyhow::{anyhow, Result};
 use holon_api::ProcessId;
+use holon_checkpoint_file::{Sink, Writer};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -4,7 +4,6 @@ use super::{unpack, Steps};
 use crate::checkpoint::replicas::disk::require_room;
 use crate::checkpoint::restore::device;
 use crate::checkpoint::restore::processes::Processes;
-use crate::checkpoint_file::{Commit, Reader};
 use crate::cluster::record::JobRecord;
 use crate::home_move::target::{receive, stage};
 use crate::home_move::HomeMoves;
@@ -19,6 +18,7 @@ use crate::job_files::stubs::Continuity;
 use crate::rpc::request;
 use crate::volume;
 use anyhow::{anyhow, bail, ensure, Context, Result};
+use holon_checkpoint_file::{Commit, Reader};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -165,7 +165,7 @@ fn resume(it: &HomeMoves, job: u32) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkpoint_file::Writer;
+    use holon_checkpoint_file::Writer;
 
     #[test]
     fn only_the_announced_checkpoint_is_opened_and_only_once() -> Result<()> {

@@ -2,7 +2,6 @@
 
 use super::results::copy_tree;
 use super::survey::{self, Pass};
-use crate::checkpoint_file::{Content, Reader, Writer};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::host::restrictions::Restrictions;
 use crate::init::portable::{below, CONFIGURATION, SCRATCH};
@@ -17,6 +16,7 @@ use crate::job_files::JobFiles;
 use crate::job_files::{Audience, Progress};
 use anyhow::{Context, Result};
 use holon_api::arg::Arg;
+use holon_checkpoint_file::{Content, Reader, Writer};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::File;

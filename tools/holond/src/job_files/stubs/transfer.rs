@@ -3,7 +3,6 @@
 use super::create;
 use super::identities::{self, OpenFile, Renumbered};
 use super::listing::{self, Directory};
-use crate::checkpoint_file::{Reader, Writer};
 use crate::cluster::record::files::Location;
 use crate::host::rights;
 use crate::job::carried::Place;
@@ -13,6 +12,7 @@ use crate::job_files::candidate::Candidate;
 use crate::job_files::JobFiles;
 use crate::rpc::request;
 use anyhow::{Context, Result};
+use holon_checkpoint_file::{Reader, Writer};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
 use std::fs::File;

@@ -4,7 +4,6 @@
 use super::state::{Loan, LEASE_TIME};
 use crate::checkpoint::replicas::resume;
 use crate::checkpoint::replicas::state::Timer;
-use crate::checkpoint_file::Reader;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::tasks;
 use crate::job::lent;
@@ -15,6 +14,7 @@ use crate::lending::Lending;
 use anyhow::{ensure, Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
+use holon_checkpoint_file::Reader;
 use std::sync::Arc;
 use std::time::Duration;
 

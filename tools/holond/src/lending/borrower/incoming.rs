@@ -3,11 +3,11 @@
 
 use crate::checkpoint::replicas::disk::{self, Output};
 use crate::checkpoint::replicas::share::Bounded;
-use crate::checkpoint_file::{Reader, Sink};
 use crate::cluster::record::checkpoints::FileId;
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use anyhow::{ensure, Result};
+use holon_checkpoint_file::{Reader, Sink};
 use std::fs::File;
 use std::sync::Arc;
 

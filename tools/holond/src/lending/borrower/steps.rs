@@ -3,7 +3,6 @@
 use super::incoming::Incoming;
 use super::state::{over, Loan};
 use super::{close, depart};
-use crate::checkpoint_file::Reader;
 use crate::cluster::record::checkpoints::Stored;
 use crate::cluster::record::JobRecord;
 use crate::job::lent::printable;
@@ -13,6 +12,7 @@ use crate::lending::Lending;
 use anyhow::{Context, Result};
 use holon_api::loan::{LoanId, LoanReply, Step, CHUNK_LEN};
 use holon_api::ApiError;
+use holon_checkpoint_file::Reader;
 use std::os::unix::fs::FileExt;
 
 const NO_FILE: &str = "no file has been begun";

@@ -2,7 +2,6 @@
 
 use super::tenant::{self, Open};
 use crate::checkpoint::{restore, save};
-use crate::checkpoint_file::{Reader, Writer};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::{account, Account, Denied};
 use crate::host::{cgroup, shortage, systemd};
@@ -12,6 +11,7 @@ use crate::lending::Lending;
 use anyhow::{anyhow, ensure, Context, Result};
 use holon_api::request::{Limit, Resources, RunSpec};
 use holon_api::tenancy::{Sandbox, TenancyReply, Tenant};
+use holon_checkpoint_file::{Reader, Writer};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;

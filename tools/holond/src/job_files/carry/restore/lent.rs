@@ -1,7 +1,6 @@
 //! The rules for the files that go to a lender, and for those that come back.
 
 use super::{free_len, Files};
-use crate::checkpoint_file::{Content, Reader};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::JobRecord;
 use crate::cluster::table::store::STATE_DIR;
@@ -16,6 +15,7 @@ use crate::job_files::digest::path_of;
 use crate::job_files::Audience;
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Result};
+use holon_checkpoint_file::{Content, Reader};
 use holon_filetree::names::SET_ID;
 use std::collections::HashSet;
 use std::os::unix::fs::FileExt;

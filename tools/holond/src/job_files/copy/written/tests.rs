@@ -2,12 +2,12 @@
 //! the size of the increments, and not how much is read.
 
 use super::*;
-use crate::checkpoint_file::{Content, Format, Reader, Writer};
 use crate::job_files::copy::listing::Listing;
 use crate::job_files::copy::scan::{Scan, Scanner};
 use crate::job_files::copy::send::Sender;
 use crate::job_files::copy::stored::update_content;
 use crate::job_files::copy::walk::Tree;
+use holon_checkpoint_file::{Content, Format, Reader, Writer};
 use holon_simkit::Rng;
 use nix::fcntl::{fallocate, FallocateFlags};
 use nix::sys::memfd::{memfd_create, MFdFlags};

@@ -1,11 +1,11 @@
 //! The map from the offsets of a file or an address space to the blocks of a checkpoint.
 
-use super::BLOCK;
+use crate::BLOCK;
 use anyhow::{ensure, Context, Result};
 use serde::{Deserialize, Serialize};
 
 /// The first block of a run of zeros. Block 0 is the header, so no data can be there.
-pub(super) const ZEROS: u64 = 0;
+pub(crate) const ZEROS: u64 = 0;
 
 /// In blocks: the distance from the previous run, the length, and the position in the checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,7 +14,7 @@ struct Run(u64, u64, u64);
 /// Sparse bytes. Its extents are in order and within its length, even if it comes from a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Unchecked")]
-pub(crate) struct Content {
+pub struct Content {
     len: u64,
     runs: Vec<Run>,
     /// The offset after the last run, in blocks.
@@ -30,11 +30,13 @@ struct Unchecked {
 
 /// A range of whole blocks, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Extent {
-    pub(crate) offset: u64,
-    pub(crate) len: u64,
+pub struct Extent {
+    /// Where it is in the file or address space.
+    pub offset: u64,
+    /// Its length.
+    pub len: u64,
     /// Where it is in the checkpoint, or `None` if it consists of zeros.
-    pub(crate) position: Option<u64>,
+    pub position: Option<u64>,
 }
 
 impl TryFrom<Unchecked> for Content {
@@ -53,21 +55,23 @@ impl TryFrom<Unchecked> for Content {
 }
 
 impl Content {
-    pub(crate) fn len(&self) -> u64 {
+    /// Its length, including holes.
+    pub fn len(&self) -> u64 {
         self.len
     }
 
     /// Extends it with a hole. It never shrinks.
-    pub(crate) fn set_len(&mut self, len: u64) {
+    pub fn set_len(&mut self, len: u64) {
         self.len = self.len.max(len);
     }
 
     /// The space that it takes once it is restored.
-    pub(crate) fn stored_len(&self) -> u64 {
+    pub fn stored_len(&self) -> u64 {
         self.extents().filter(|it| it.position.is_some()).map(|it| it.len).sum()
     }
 
-    pub(crate) fn extents(&self) -> impl Iterator<Item = Extent> + '_ {
+    /// The ranges between its holes.
+    pub fn extents(&self) -> impl Iterator<Item = Extent> + '_ {
         self.runs.iter().scan(0, |end, &Run(gap, count, first)| {
             let offset = (*end + gap) * BLOCK;
             *end += gap + count;
@@ -77,7 +81,7 @@ impl Content {
     }
 
     /// Adds whole blocks that are the same as in an earlier content of this file.
-    pub(crate) fn repeat(&mut self, earlier: &[Extent], mut offset: u64, len: u64) -> Result<()> {
+    pub fn repeat(&mut self, earlier: &[Extent], mut offset: u64, len: u64) -> Result<()> {
         let end = offset + len;
         let mut rest = earlier[earlier.partition_point(|it| it.offset + it.len <= offset)..].iter();
         while offset < end {
@@ -93,7 +97,7 @@ impl Content {
     }
 
     /// Maps `blocks` blocks from this index on to consecutive blocks of the checkpoint.
-    pub(super) fn push(&mut self, index: u64, block: u64, blocks: u64) -> Result<()> {
+    pub(crate) fn push(&mut self, index: u64, block: u64, blocks: u64) -> Result<()> {
         let gap = index.checked_sub(self.end).context("data was added out of order")?;
         let next = |first, count| if first == ZEROS { ZEROS } else { first + count };
         match self.runs.last_mut() {

@@ -1,9 +1,9 @@
 //! Reads a checkpoint file. The digest detects damage, but anyone can compute it, and the owner can
 //! change the file at any time. A caller must therefore read each thing once, and check it then.
 
-use super::content::Content;
-use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
-use super::{is_checkpoint, pieces, Commit, Format, BLOCK, BLOCK_LEN};
+use crate::content::Content;
+use crate::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
+use crate::{is_checkpoint, pieces, Commit, Format, BLOCK, BLOCK_LEN};
 use anyhow::{ensure, Context, Result};
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;
@@ -17,12 +17,12 @@ const INDEX_LEN_MAX: u64 = 1 << 20;
 /// Small enough for the data to stay in the CPU's cache between the read and its use.
 const READ_LEN: usize = 256 << 10;
 /// How much one thread verifies at a time.
-pub(super) const SHARE_LEN: usize = 16 << 20;
+pub(crate) const SHARE_LEN: usize = 16 << 20;
 const THREADS_MAX: usize = 4;
 
 /// What is wrong with a file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Defect {
+pub(crate) enum Defect {
     #[error("it is not a checkpoint")]
     Foreign,
     #[error("it has format {0}, which needs a newer release of Holon")]
@@ -36,7 +36,7 @@ pub(super) enum Defect {
 }
 
 /// One checkpoint of a file.
-pub(crate) struct Reader {
+pub struct Reader {
     file: File,
     len: u64,
     index: Index,
@@ -44,20 +44,16 @@ pub(crate) struct Reader {
 }
 
 /// The sections of a checkpoint that is still being written.
-pub(super) struct Draft {
-    pub(super) json: HashMap<String, Arc<Vec<u8>>>,
+pub(crate) struct Draft {
+    pub(crate) json: HashMap<String, Arc<Vec<u8>>>,
     /// Those that the previous checkpoint of its file has too.
-    pub(super) repeated: Vec<String>,
+    pub(crate) repeated: Vec<String>,
 }
 
 impl Reader {
     /// Opens the checkpoint `at`, or else the one with which the file ends. `progress` receives the
     /// bytes that have been verified, and their total.
-    pub(crate) fn open(
-        file: File,
-        at: Option<&Commit>,
-        progress: &dyn Fn(u64, u64),
-    ) -> Result<Self> {
+    pub fn open(file: File, at: Option<&Commit>, progress: &dyn Fn(u64, u64)) -> Result<Self> {
         let (this, header, digest) = Self::with_index(file, at)?;
         ensure!(digest == this.digest(&header, progress)?, Defect::Damaged);
         Ok(this)
@@ -65,7 +61,7 @@ impl Reader {
 
     /// Opens a checkpoint that this process has just received in full, into a file that no other
     /// has. Its data is not verified, so the time does not depend on its size.
-    pub(crate) fn open_received(file: File, at: &Commit) -> Result<Self> {
+    pub fn open_received(file: File, at: &Commit) -> Result<Self> {
         Self::with_index(file, Some(at)).map(|(this, ..)| this)
     }
 
@@ -92,45 +88,49 @@ impl Reader {
         Ok((this, header, trailer.digest.get()))
     }
 
-    /// See [`super::Writer::draft`].
-    pub(super) fn of_draft(file: File, len: u64, index: Index, draft: Draft) -> Self {
+    /// See [`crate::Writer::draft`].
+    pub(crate) fn of_draft(file: File, len: u64, index: Index, draft: Draft) -> Self {
         Self { file, len, index, draft: Some(draft) }
     }
 
     /// Whether the checkpoint is still being written, so that its job exists.
-    pub(crate) fn is_draft(&self) -> bool {
+    pub fn is_draft(&self) -> bool {
         self.draft.is_some()
     }
 
     /// Like [`Self::section`], but `None` if this is a draft and the section has been checked with
     /// the previous checkpoint.
-    pub(crate) fn unchecked_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+    pub fn unchecked_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         let is_checked = self.draft.iter().flat_map(|it| &it.repeated).any(|it| it == name);
         (!is_checked).then(|| self.section(name)).transpose()
     }
 
-    pub(crate) fn commit(&self) -> Result<Commit> {
+    /// What identifies this checkpoint.
+    pub fn commit(&self) -> Result<Commit> {
         let (trailer, _) = self.record::<Trailer>(self.len / BLOCK - 1)?;
         Ok(Commit::new(self.len, trailer.digest.get()))
     }
 
     /// Whether a node of cluster version 9 would take it for damaged because of the size of its
     /// sections, or refuse it because of their format.
-    pub(crate) fn needs_version_10(&self) -> bool {
+    pub fn needs_version_10(&self) -> bool {
         let is_whole = |(it, _): (Header, bool)| it.version.get() <= Format::Whole as u32;
         layout::sections_len(&self.index) > layout::SECTIONS_LEN_PORTABLE
             || !self.record(0).is_ok_and(is_whole)
     }
 
-    pub(crate) fn file(&self) -> &File {
+    /// The file, which may have later checkpoints too.
+    pub fn file(&self) -> &File {
         &self.file
     }
 
-    pub(crate) fn section<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
+    /// Parses a section that has to exist.
+    pub fn section<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
         self.optional_section(name)?.with_context(|| format!("it has no section \"{name}\""))
     }
 
-    pub(crate) fn optional_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+    /// Parses a section, if it exists.
+    pub fn optional_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         // This is not checked earlier, so that a small node can hold a large job's replica.
         layout::check_sections(&self.index)?;
         let parsed = match self.draft.as_ref().and_then(|it| it.json.get(name)) {
@@ -141,13 +141,14 @@ impl Reader {
     }
 
     /// Checks that the file has all blocks of `content`.
-    pub(crate) fn check(&self, content: &Content) -> Result<()> {
+    pub fn check(&self, content: &Content) -> Result<()> {
         let mut ends = content.extents().filter_map(|it| Some(it.position? + it.len));
         ensure!(ends.all(|end| end < self.len), Defect::Damaged);
         Ok(())
     }
 
-    pub(crate) fn load(&self, content: &Content, len_max: usize) -> Result<Vec<u8>> {
+    /// Returns all bytes of `content`, unless they are more than `len_max`.
+    pub fn load(&self, content: &Content, len_max: usize) -> Result<Vec<u8>> {
         ensure!(content.len() <= len_max as u64, Defect::Oversized);
         let mut all = vec![0; content.len() as usize];
         self.read(content, &mut |offset, bytes| {
@@ -158,7 +159,7 @@ impl Reader {
     }
 
     /// Passes the ranges of `content` that are not zeros to `visit`, with their offsets.
-    pub(crate) fn read(
+    pub fn read(
         &self,
         content: &Content,
         visit: &mut dyn FnMut(u64, &[u8]) -> Result<()>,

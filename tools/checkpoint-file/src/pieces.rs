@@ -4,9 +4,9 @@
 //! it, and does not shift the later ones. The list of the pieces is stored in the same way, until
 //! it is short.
 
-use super::layout::Span;
-use super::read::Defect;
-use super::BLOCK;
+use crate::layout::Span;
+use crate::read::Defect;
+use crate::BLOCK;
 use anyhow::{ensure, Context, Result};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -14,7 +14,7 @@ use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 /// Anything longer is cut into pieces.
-pub(super) const WHOLE_LEN_MAX: usize = 2048;
+pub(crate) const WHOLE_LEN_MAX: usize = 2048;
 /// The shortest piece except for the last one, and the bytes that decide about a cut. They span
 /// more than an entry of a listing, whose constant parts would otherwise all be cut alike.
 const PIECE_LEN_MIN: usize = 384;
@@ -27,12 +27,12 @@ const DEPTH_MAX: u8 = 8;
 /// An element of a list: a range of the file, in bytes.
 #[repr(C)]
 #[derive(Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
-pub(super) struct Piece {
-    pub(super) position: U64,
-    pub(super) len: U32,
+pub(crate) struct Piece {
+    pub(crate) position: U64,
+    pub(crate) len: U32,
 }
 
-pub(super) fn cut(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn cut(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let piece;
         (piece, rest) = rest.split_at(first_len(rest));
@@ -59,7 +59,7 @@ fn first_len(bytes: &[u8]) -> usize {
 
 /// Reads a section from the first `file_len` bytes of an untrusted file. The memory and the number
 /// of reads are bounded by the length that `span` declares.
-pub(super) fn load(file: &File, file_len: u64, span: Span) -> Result<Vec<u8>> {
+pub(crate) fn load(file: &File, file_len: u64, span: Span) -> Result<Vec<u8>> {
     let append = |all: &mut Vec<u8>, position: u64, len: u64| {
         let start = all.len();
         let fits = len <= span.len - start as u64 && position.saturating_add(len) < file_len;

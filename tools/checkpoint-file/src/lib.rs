@@ -1,6 +1,9 @@
 //! The container of a checkpoint: a header, then blocks of data, and a trailer after each
 //! checkpoint. A block that the file already has is not written again, so every checkpoint after
-//! the first is incremental, yet none has to be replayed on top of another.
+//! the first is incremental, yet none has to be replayed on top of another. See
+//! `docs/internals/checkpoint-format.md`.
+
+#![allow(clippy::len_without_is_empty, reason = "these are lengths of files, not of collections")]
 
 mod content;
 mod layout;
@@ -10,26 +13,28 @@ mod read;
 mod tests;
 mod write;
 
-pub(crate) use content::{Content, Extent};
-pub(crate) use layout::Format;
-pub(crate) use read::Reader;
-pub(crate) use write::{Sink, Writer};
+pub use content::{Content, Extent};
+pub use layout::Format;
+pub use read::Reader;
+pub use write::{Sink, Writer};
 
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 /// The unit in which data is stored and compared.
-pub(crate) const BLOCK_LEN: usize = 4096;
+pub const BLOCK_LEN: usize = 4096;
 const BLOCK: u64 = BLOCK_LEN as u64;
 /// The most data that is read or written at once.
 const BUFFER_LEN: usize = 1 << 20;
 
 /// Identifies a checkpoint. The first `len` bytes of its file are a complete checkpoint file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Commit {
-    pub(crate) len: u64,
-    pub(crate) digest: String,
+pub struct Commit {
+    /// The end of its trailer.
+    pub len: u64,
+    /// The digest in that trailer, in hexadecimal.
+    pub digest: String,
 }
 
 impl Commit {
@@ -39,7 +44,7 @@ impl Commit {
 }
 
 /// Whether a file begins like a checkpoint.
-pub(crate) fn is_checkpoint(file: &File) -> bool {
+pub fn is_checkpoint(file: &File) -> bool {
     let mut magic = [0; layout::HEADER_MAGIC.len()];
     file.read_exact_at(&mut magic, 0).is_ok() && magic == layout::HEADER_MAGIC
 }

@@ -1,11 +1,10 @@
 //! Appends checkpoints to a file.
 
-use super::content::{Content, ZEROS};
-use super::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
-use super::pieces::{self, Piece, WHOLE_LEN_MAX};
-use super::read::Draft;
-use super::{Commit, Format, Reader, BLOCK, BLOCK_LEN, BUFFER_LEN};
-use crate::host::sys::start_writeback;
+use crate::content::{Content, ZEROS};
+use crate::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
+use crate::pieces::{self, Piece, WHOLE_LEN_MAX};
+use crate::read::Draft;
+use crate::{Commit, Format, Reader, BLOCK, BLOCK_LEN, BUFFER_LEN};
 use anyhow::{ensure, Context, Result};
 use nix::sys::memfd::{memfd_create, MFdFlags};
 use serde::Serialize;
@@ -13,7 +12,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Read;
-use std::os::fd::AsFd;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use zerocopy::{FromZeros, IntoBytes};
@@ -22,7 +21,7 @@ use zerocopy::{FromZeros, IntoBytes};
 const DIRECT_LEN_MIN: usize = BUFFER_LEN / 4;
 
 /// Where a checkpoint file is written to.
-pub(crate) trait Sink: Send {
+pub trait Sink: Send {
     /// Each call continues where the last one has ended.
     fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()>;
     /// Makes everything durable that has been written.
@@ -33,7 +32,9 @@ impl Sink for File {
     fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
         self.write_all_at(bytes, position)?;
         // This overlaps with the hashing. The pages stay cached for the transfer to the replica.
-        start_writeback(self.as_fd(), position.cast_signed(), bytes.len() as i64);
+        let (start, len) = (position.cast_signed(), bytes.len() as i64);
+        // SAFETY: the call takes no pointer. The next `fsync` reports any error.
+        unsafe { libc::sync_file_range(self.as_raw_fd(), start, len, libc::SYNC_FILE_RANGE_WRITE) };
         Ok(())
     }
 
@@ -43,7 +44,7 @@ impl Sink for File {
 }
 
 /// Writes a checkpoint file. It never overwrites anything, so no failure harms an earlier commit.
-pub(crate) struct Writer {
+pub struct Writer {
     sink: Box<dyn Sink>,
     header: Header,
     /// The bytes that the sink has accepted, and those that follow them.
@@ -69,12 +70,12 @@ pub(crate) struct Writer {
 
 impl Writer {
     /// Begins a file that every release can read.
-    pub(crate) fn create(sink: Box<dyn Sink>) -> Result<Self> {
+    pub fn create(sink: Box<dyn Sink>) -> Result<Self> {
         Self::with_format(sink, Format::Whole)
     }
 
     /// Writes the header at once, so that a scan of the directory recognizes the file.
-    pub(crate) fn with_format(sink: Box<dyn Sink>, format: Format) -> Result<Self> {
+    pub fn with_format(sink: Box<dyn Sink>, format: Format) -> Result<Self> {
         let (magic, version) = (layout::HEADER_MAGIC, (format as u32).into());
         let mut header = Header { magic, version, ..Header::new_zeroed() };
         File::open("/dev/urandom")?.read_exact(&mut header.secret)?;
@@ -100,34 +101,36 @@ impl Writer {
         this.flush().map(|()| this)
     }
 
-    pub(crate) fn len(&self) -> u64 {
+    /// The length of the file, including the bytes that are still buffered.
+    pub fn len(&self) -> u64 {
         self.written + self.pending.len() as u64
     }
 
-    pub(crate) fn format(&self) -> Format {
+    /// The format that its header names.
+    pub fn format(&self) -> Format {
         self.format
     }
 
     /// Whether the sink has failed. Further checkpoints then need a new file.
-    pub(crate) fn is_broken(&self) -> bool {
+    pub fn is_broken(&self) -> bool {
         self.is_broken
     }
 
     /// Stops remembering new blocks, which takes about 1 % of their size in memory and is of little
     /// use if no further checkpoint follows.
-    pub(crate) fn stop_indexing(&mut self) {
+    pub fn stop_indexing(&mut self) {
         self.is_indexing = false;
     }
 
     /// Starts a checkpoint. Every [`Content`] of this writer stays valid.
-    pub(crate) fn begin(&mut self) {
+    pub fn begin(&mut self) {
         self.index.clear();
         self.drafted.clear();
         self.json.clear();
     }
 
     /// Adds data to `content`, after all that it has. Only its last block may be incomplete.
-    pub(crate) fn add(&mut self, content: &mut Content, offset: u64, bytes: &[u8]) -> Result<()> {
+    pub fn add(&mut self, content: &mut Content, offset: u64, bytes: &[u8]) -> Result<()> {
         ensure!(offset.is_multiple_of(BLOCK), "data was added in the middle of a block");
         let (whole, tail) = bytes.split_at(bytes.len() - bytes.len() % BLOCK_LEN);
         let mut numbers = self.find_or_append(whole)?;
@@ -141,13 +144,14 @@ impl Writer {
         Ok(())
     }
 
-    pub(crate) fn store(&mut self, bytes: &[u8]) -> Result<Content> {
+    /// Adds data as a content of its own.
+    pub fn store(&mut self, bytes: &[u8]) -> Result<Content> {
         let mut content = Content::default();
         self.add(&mut content, 0, bytes).map(|()| content)
     }
 
     /// Like [`Self::store`], for data that a [draft](Self::draft) has too.
-    pub(crate) fn store_image(&mut self, bytes: &[u8]) -> Result<Content> {
+    pub fn store_image(&mut self, bytes: &[u8]) -> Result<Content> {
         let content = self.store(bytes)?;
         for extent in content.extents() {
             let end = bytes.len().min((extent.offset + extent.len) as usize);
@@ -158,7 +162,7 @@ impl Writer {
     }
 
     /// Adds a section. It takes no space if an earlier checkpoint has the same one.
-    pub(crate) fn section(&mut self, name: &str, value: &impl Serialize) -> Result<()> {
+    pub fn section(&mut self, name: &str, value: &impl Serialize) -> Result<()> {
         let json = serde_json::to_vec(value)?;
         let hash = self.header.hash(&json);
         let span = self.sections.get(&hash).copied().map_or_else(|| self.append_tree(&json), Ok)?;
@@ -169,7 +173,7 @@ impl Writer {
     }
 
     /// Adds a section as the previous checkpoint has it. Returns `false` if that has none.
-    pub(crate) fn repeat_section(&mut self, name: &str) -> bool {
+    pub fn repeat_section(&mut self, name: &str) -> bool {
         let Some(span) = self.committed.get(name) else { return false };
         self.index.insert(name.into(), *span);
         true
@@ -177,7 +181,7 @@ impl Writer {
 
     /// The present checkpoint as a restore would see it after the commit, but without the content
     /// of files and memory. The sink may be on another node, so this is a sparse copy in memory.
-    pub(crate) fn draft(&self) -> Result<Reader> {
+    pub fn draft(&self) -> Result<Reader> {
         let file = File::from(memfd_create(c"holond-draft", MFdFlags::MFD_CLOEXEC)?);
         let len = self.len() + BLOCK;
         file.set_len(len)?;
@@ -192,7 +196,7 @@ impl Writer {
     }
 
     /// Completes the checkpoint, and makes it durable.
-    pub(crate) fn commit(&mut self) -> Result<Commit> {
+    pub fn commit(&mut self) -> Result<Commit> {
         layout::check_sections(&self.index)?;
         self.committed = std::mem::take(&mut self.index);
         let index = serde_json::to_vec(&self.committed)?;

@@ -1,6 +1,6 @@
-use super::layout::{chain, sections_len_max, Header, Index, Span, Trailer};
-use super::read::{Defect, SHARE_LEN};
-use super::*;
+use crate::layout::{chain, sections_len_max, Header, Index, Span, Trailer};
+use crate::read::{Defect, SHARE_LEN};
+use crate::*;
 use anyhow::{ensure, Result};
 use holon_simkit::mutate::{mutate, rounds, EDGES};
 use holon_simkit::Rng;
