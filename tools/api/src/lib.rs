@@ -44,6 +44,3 @@ pub const API_VERSION: &str = "clusterctl/v1";
 
 /// The exit status of a process that ended because its node failed (`docs/guide/failures.md`).
 pub const EXIT_NODE_LOST: i32 = 245;
-
-/// The first bytes of a checkpoint file.
-pub const CHECKPOINT_MAGIC: [u8; 16] = *b"\x89HolonCheckpoint";

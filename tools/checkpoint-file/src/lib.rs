@@ -11,11 +11,13 @@ mod pieces;
 mod read;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod write;
 
 pub use content::{Content, Extent};
 pub use layout::Format;
 pub use read::Reader;
+pub use transfer::{pack, unpack, Pipeline, Receiver};
 pub use write::{Sink, Writer};
 
 use serde::{Deserialize, Serialize};

@@ -7,13 +7,13 @@ use holon_api::frame::Connection;
 use holon_api::id::JobRef;
 use holon_api::request::{CheckpointRequest, Reply, Request};
 use holon_api::rows::JobSaved;
-use holon_api::{ApiError, Code, CHECKPOINT_MAGIC};
+use holon_api::{ApiError, Code};
 use holon_filetree::publish::{Draft, Existing};
 use nix::sys::signal::{SigSet, Signal};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{fchown, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{fchown, OpenOptionsExt};
 use std::path::Path;
 
 /// Executes `checkpoint`.
@@ -62,8 +62,7 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 }
 
 pub(crate) fn is_checkpoint(path: &Path) -> bool {
-    let mut magic = [0; CHECKPOINT_MAGIC.len()];
-    open(path).and_then(|it| it.read_exact_at(&mut magic, 0)).is_ok() && magic == CHECKPOINT_MAGIC
+    open(path).is_ok_and(|it| holon_checkpoint_file::is_checkpoint(&it))
 }
 
 fn stored(args: &Args, request: CheckpointRequest, lead: &str) -> Result<(), ApiError> {

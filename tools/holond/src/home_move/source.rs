@@ -25,6 +25,7 @@ use crate::transfer::turns::{News, Turn};
 use crate::transfer::{gather, terminal};
 use holon_api::rows::{JobMoved, Moved};
 use holon_api::ProcessId;
+use holon_checkpoint_file::pack;
 use parking_lot::{Mutex, RwLockReadGuard};
 use std::cell::Cell;
 use std::sync::mpsc;
@@ -161,9 +162,7 @@ impl Attempt<'_> {
         let send = |ops, blob: &[u8], copied: u64| {
             show(&other_len, copied);
             match handover::applies_to(&record) {
-                true => {
-                    it.files.ask_target(to, &CopyPacked { job: number, ops }, &handover::pack(blob))
-                }
+                true => it.files.ask_target(to, &CopyPacked { job: number, ops }, &pack(blob)),
                 false => it.files.ask_target(to, &CopyFiles { job: number, ops }, blob),
             }
         };

@@ -6,13 +6,14 @@ use holon_api::loan::{Grant, LoanId, LoanReply, LoanRequest, Step, CHUNK_LEN};
 use holon_api::request::{Reply, Request};
 use holon_api::tenancy::TenancyReply;
 use holon_api::{ApiError, Code};
+use holon_checkpoint_file::Pipeline;
 use serde::Serialize;
 use std::fs::File;
+use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 
-/// The number of chunks in flight, which hides the round-trip time.
-const WINDOW: usize = 16;
+/// The window hides the round-trip time.
+const PIPELINE: Pipeline = Pipeline::plain(CHUNK_LEN, 16);
 const NOTE_LEN_MAX: usize = 1000;
 
 pub(super) fn failed(why: impl std::fmt::Display) -> ApiError {
@@ -61,41 +62,27 @@ impl Borrower {
     }
 
     pub(super) fn download(&self, grant: &Grant, file: &File) -> Result<(), ApiError> {
-        let ask = |offset, _| {
-            self.send(&LoanRequest::Step(grant.id, Step::Read { offset }), &[]);
-            Ok(())
-        };
-        pipeline(0..grant.len, ask, |offset, len| match self.receive()?.1 {
-            blob if blob.len() == len => file.write_all_at(&blob, offset).map_err(failed),
-            _ => Err(failed("its checkpoint does not have the announced length")),
-        })
+        let ask = |offset| self.send(&LoanRequest::Step(grant.id, Step::Read { offset }), &[]);
+        let take = |_, chunk: &mut Vec<u8>| self.receive_blob().map(|blob| *chunk = blob);
+        PIPELINE.fetch(file, grant.len, ask, take).map_err(explain)
     }
 
     pub(super) fn upload(&self, id: LoanId, file: &File, part: Range<u64>) -> Result<(), ApiError> {
-        let write = |offset, len| {
-            let mut blob = vec![0; len];
-            file.read_exact_at(&mut blob, offset).map_err(failed)?;
-            self.send(&LoanRequest::Step(id, Step::Write { offset }), &blob);
+        let put = |offset, chunk: &[u8]| {
+            self.send(&LoanRequest::Step(id, Step::Write { offset }), chunk);
             Ok(())
         };
-        pipeline(part, write, |_, _| self.receive().map(drop))
+        PIPELINE.send(file, part, put, || self.receive_blob().map(drop)).map_err(explain)
+    }
+
+    fn receive_blob(&self) -> io::Result<Vec<u8>> {
+        self.receive().map(|(_, blob)| blob).map_err(io::Error::other)
     }
 }
 
-/// Calls both functions with the offset and the length of each chunk.
-fn pipeline(
-    part: Range<u64>,
-    begin: impl Fn(u64, usize) -> Result<(), ApiError>,
-    finish: impl Fn(u64, usize) -> Result<(), ApiError>,
-) -> Result<(), ApiError> {
-    let len = |offset: u64| (part.end - offset).min(CHUNK_LEN as u64) as usize;
-    let mut ahead = part.clone().step_by(CHUNK_LEN);
-    ahead.by_ref().take(WINDOW).try_for_each(|next| begin(next, len(next)))?;
-    for offset in part.clone().step_by(CHUNK_LEN) {
-        finish(offset, len(offset))?;
-        ahead.next().map_or(Ok(()), |next| begin(next, len(next)))?;
-    }
-    Ok(())
+/// Keeps the code of the cluster's refusal, which may mean that the loan is over.
+fn explain(error: io::Error) -> ApiError {
+    error.downcast().unwrap_or_else(failed)
 }
 
 /// The connection of a tenant, or of one of its jobs. Dropping it waits for their removal.

@@ -7,11 +7,12 @@ use super::failure::{Failure, Result};
 use super::paths;
 use super::wire::{self, CopyRow, Incoming, Listing, Outgoing, Request};
 use holon_api::frame::Connection;
+use holon_checkpoint_file::Pipeline;
 use holon_filetree::Capacity;
 use nix::errno::Errno;
 use nix::fcntl::{fallocate, FallocateFlags};
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 
@@ -24,7 +25,7 @@ const BLOCK: u64 = 4096;
 const DISK_SPARE: u64 = 1 << 30;
 /// Syncing at this interval keeps the last sync within the sender's time limit.
 const SYNC_LEN: usize = 64 << 20;
-const READ_LEN: usize = 64 << 10;
+const PIPELINE: Pipeline = Pipeline::plain(64 << 10, 1);
 
 pub(super) struct Space {
     directory: PathBuf,
@@ -44,10 +45,10 @@ impl Space {
             Request::Put { name, len_max } => self.put(connection, &name, len_max),
             Request::Get { name } => {
                 let file = File::open(self.path(&name, COPY)?).map_err(missing)?;
-                wire::send(connection, file.metadata()?.len(), &[])?;
-                let mut data = Outgoing(connection);
-                io::copy(&mut BufReader::with_capacity(READ_LEN, file), &mut data)?;
-                data.finish()
+                let len = file.metadata()?.len();
+                wire::send(connection, len, &[])?;
+                PIPELINE.send(&file, 0..len, |_, it| wire::send(connection, (), it), || Ok(()))?;
+                Outgoing(connection).finish()
             }
             Request::Remove { name } => {
                 let lock = self.lock()?;

@@ -2,13 +2,14 @@
 
 use crate::{output, table};
 use holon_api::frame::Connection;
+use holon_checkpoint_file::Pipeline;
 use holon_filetree::Capacity;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
-use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-const CHUNK_LEN: usize = 256 << 10;
+/// The stream has its own flow control, and no replies.
+const PIPELINE: Pipeline = Pipeline::plain(256 << 10, 1);
 const PROGRESS_TIME: Duration = Duration::from_secs(3);
 
 /// Returns a function that prints how many of a total number of bytes are done. It does so only
@@ -24,19 +25,24 @@ pub(crate) fn progress(verb: &'static str) -> impl FnMut(u64, u64) {
     }
 }
 
-pub(crate) fn send(file: &File, to: &Connection, progress: impl FnMut(u64, u64)) -> io::Result<()> {
+pub(crate) fn send(
+    file: &File,
+    to: &Connection,
+    mut progress: impl FnMut(u64, u64),
+) -> io::Result<()> {
     let len = file.metadata()?.len();
     to.send(&len)?;
-    in_chunks(len, progress, |chunk, at| {
-        file.read_exact_at(chunk, at)?;
+    let put = |at, chunk: &[u8]| {
+        progress(at, len);
         to.socket().write_all(chunk)
-    })
+    };
+    PIPELINE.send(file, 0..len, put, || Ok(()))
 }
 
 pub(crate) fn receive(
     file: &File,
     from: &Connection,
-    progress: impl FnMut(u64, u64),
+    mut progress: impl FnMut(u64, u64),
 ) -> io::Result<()> {
     let len: u64 = from.receive()?.ok_or(io::ErrorKind::UnexpectedEof)?.value;
     let space = Capacity::of(file)?;
@@ -44,22 +50,9 @@ pub(crate) fn receive(
         let size = table::size(len);
         return Err(io::Error::other(format!("{size} is more than half of the free disk space")));
     }
-    in_chunks(len, progress, |chunk, at| {
-        from.socket().read_exact(chunk)?;
-        file.write_all_at(chunk, at)
-    })
-}
-
-fn in_chunks(
-    len: u64,
-    mut progress: impl FnMut(u64, u64),
-    mut copy: impl FnMut(&mut [u8], u64) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut buffer = vec![0; CHUNK_LEN];
-    (0..len).step_by(CHUNK_LEN).try_for_each(|at| {
+    PIPELINE.fetch(file, len, drop, |at, chunk| {
         progress(at, len);
-        let rest = usize::try_from(len - at).unwrap_or(CHUNK_LEN);
-        copy(&mut buffer[..rest.min(CHUNK_LEN)], at)
+        from.socket().read_exact(chunk)
     })
 }
 

@@ -12,16 +12,10 @@ use crate::job_files::Progress;
 use crate::rpc::{request, CallError, ACTION_TIME, QUERY_TIME};
 use crate::transfer::turns::MOVE_TIME;
 use anyhow::{anyhow, ensure, Result};
-use holon_checkpoint_file::{Commit, Format, Reader, Sink};
-use lz4_flex::block as lz4;
+use holon_checkpoint_file::{Commit, Format, Pipeline, Reader, Sink};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-
-/// Votes share the queue of these messages. A transfer has only one of them in flight, so it delays
-/// a vote by no more than the time to send this much.
-const CHUNK_LEN: usize = 512 << 10;
 
 /// Asks whether the receiver has a checkpoint.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -43,8 +37,7 @@ struct SendCheckpoint {
 request!(SendCheckpoint => bool);
 
 /// Writes the blob at `offset`, as a part of the transfer of the bytes from `start` to `end`. The
-/// last part makes all of them durable. The blob is an LZ4 block, because compressing a byte takes
-/// less CPU time than sending it.
+/// last part makes all of them durable. The blob is an LZ4 block.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct WriteReplica {
     job: u32,
@@ -76,10 +69,10 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
             if offset == start {
                 super::share::require(cluster, job, rest)?;
             }
-            let mut chunk = vec![0; CHUNK_LEN.min(rest as usize)];
-            let len = lz4::decompress_into(&envelope.blob, &mut chunk)?;
-            output.write_at(offset, &chunk[..len])?;
-            if len as u64 >= rest {
+            // An earlier part may be sent again, to replace damaged or uncommitted bytes.
+            let mut receiver = Pipeline::BETWEEN_NODES.receiver(offset..end);
+            receiver.append(offset, &envelope.blob, |chunk| output.write_at(offset, chunk))?;
+            if receiver.position() >= end {
                 output.sync()?;
             }
             Ok(())
@@ -158,20 +151,15 @@ pub(super) fn send(
     let (file, end, name) = (stored.file, stored.len, cluster.node.config.name(to));
     let source = File::open(disk::path(&cluster.node, job, file))?;
     check_readable(cluster, to, &source, stored)?;
-    let mut chunk = vec![0; CHUNK_LEN.min(end.saturating_sub(start) as usize)];
-    let mut packed = vec![0; lz4::get_maximum_output_size(chunk.len())];
-    for offset in (start..end).step_by(CHUNK_LEN) {
+    let put = |offset: u64, blob: &[u8]| {
         ensure!(cluster.job(job).is_none_or(|it| it.state != JobState::Ended), "the job has ended");
         let (done, all) = ((offset - start) >> 20, (end - start) >> 20);
         progress(format!("copying the checkpoint to {name}: {done} of {all} MiB"));
-        chunk.truncate((end - offset) as usize);
-        source.read_exact_at(&mut chunk, offset)?;
         let request = WriteReplica { job, file, start, end, offset };
-        let len = lz4::compress_into(&chunk, &mut packed)?;
-        let written = cluster.call_with_blob(to, &request, &packed[..len], ACTION_TIME);
-        written.map_err(|error| failed(cluster, to, error))?;
-    }
-    Ok(())
+        let written = cluster.call_with_blob(to, &request, blob, ACTION_TIME);
+        written.map_err(|error| failed(cluster, to, error))
+    };
+    Pipeline::BETWEEN_NODES.send(&source, start..end, put, || Ok(()))
 }
 
 /// Calls `provide` for one node after the other, until enough of them have a copy. Returns those

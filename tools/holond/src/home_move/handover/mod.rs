@@ -12,21 +12,6 @@ pub(super) fn applies_to(record: &JobRecord) -> bool {
     !record.volumes().is_empty()
 }
 
-/// Compresses data into an LZ4 block.
-pub(super) fn pack(bytes: &[u8]) -> Vec<u8> {
-    let mut packed = vec![0; lz4_flex::block::get_maximum_output_size(bytes.len())];
-    let len = lz4_flex::block::compress_into(bytes, &mut packed).expect("room for any input");
-    packed.truncate(len);
-    packed
-}
-
-fn unpack(packed: &[u8], len_max: usize) -> anyhow::Result<Vec<u8>> {
-    let mut bytes = vec![0; len_max];
-    let len = lz4_flex::block::decompress_into(packed, &mut bytes)?;
-    bytes.truncate(len);
-    Ok(bytes)
-}
-
 /// Logs how long each step has taken when it is dropped, which keeps that out of the downtime.
 struct Steps {
     job: u32,
@@ -56,13 +41,6 @@ mod tests {
     use crate::job::lifecycle::start;
     use crate::job::requests::SignalJob;
     use holon_api::{request::RunSpec, service::ServiceSpec};
-
-    #[test]
-    fn a_block_may_be_empty_but_not_too_large() {
-        assert!(super::unpack(&super::pack(&[]), 9).is_ok_and(|it| it.is_empty()));
-        assert!(super::unpack(&super::pack(&[7; 9]), 9).is_ok_and(|it| it == [7; 9]));
-        assert!(super::unpack(&super::pack(&[7; 10]), 9).is_err());
-    }
 
     #[test]
     fn a_signal_that_could_be_lost_is_refused() {

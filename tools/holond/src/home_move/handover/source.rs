@@ -1,7 +1,7 @@
 //! The old home's part of a handover.
 
-use super::target::{CheckProcesses, ResumeProcesses, WriteProcesses, CHUNK_LEN};
-use super::{pack, Steps};
+use super::target::{CheckProcesses, ResumeProcesses, WriteProcesses};
+use super::Steps;
 use crate::checkpoint::restore::draft;
 use crate::checkpoint::save;
 use crate::cluster::Cluster;
@@ -16,7 +16,7 @@ use crate::rpc::ACTION_TIME;
 use crate::volume;
 use anyhow::{anyhow, Result};
 use holon_api::ProcessId;
-use holon_checkpoint_file::{Sink, Writer};
+use holon_checkpoint_file::{Pipeline, Sink, Writer};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,12 +36,11 @@ struct Remote {
 impl Sink for Remote {
     fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
         let Self { cluster, job, to } = self;
-        for (offset, chunk) in (position..).step_by(CHUNK_LEN).zip(bytes.chunks(CHUNK_LEN)) {
+        Pipeline::BETWEEN_NODES.send_bytes(position, bytes, |offset, blob| {
             let request = WriteProcesses { job: *job, offset };
-            let written = cluster.call_with_blob(*to, &request, &pack(chunk), ACTION_TIME);
-            written.map_err(|error| anyhow!("{}: {error}", cluster.node.config.name(*to)))?;
-        }
-        Ok(())
+            let written = cluster.call_with_blob(*to, &request, blob, ACTION_TIME);
+            written.map_err(|error| anyhow!("{}: {error}", cluster.node.config.name(*to)))
+        })
     }
 
     /// The file is of no use after a crash.

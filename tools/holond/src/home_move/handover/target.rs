@@ -1,6 +1,6 @@
 //! The new home's part of a handover.
 
-use super::{unpack, Steps};
+use super::Steps;
 use crate::checkpoint::replicas::disk::require_room;
 use crate::checkpoint::restore::device;
 use crate::checkpoint::restore::processes::Processes;
@@ -18,15 +18,13 @@ use crate::job_files::stubs::Continuity;
 use crate::rpc::request;
 use crate::volume;
 use anyhow::{anyhow, bail, ensure, Context, Result};
-use holon_checkpoint_file::{Commit, Reader};
+use holon_checkpoint_file::{unpack, Commit, Pipeline, Reader, Receiver};
 use serde::{Deserialize, Serialize};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The most data of a [`WriteProcesses`].
-pub(super) const CHUNK_LEN: usize = 512 << 10;
 const STARTED_OVER: &str = "the move has started over";
 
 /// A `CopyFiles` whose blob is an LZ4 block. The buffers of a database compress well.
@@ -65,7 +63,7 @@ request!(ResumeProcesses => ());
 pub(crate) enum Stage {
     #[default]
     Nothing,
-    Receiving(File),
+    Receiving(File, Receiver),
     Checked(Box<(Reader, Processes, Continuity)>),
     Running,
 }
@@ -79,18 +77,19 @@ impl Stage {
         if matches!(self, Self::Nothing) && offset == 0 {
             let mut options = OpenOptions::new();
             options.read(true).write(true).mode(0o600).custom_flags(libc::O_TMPFILE);
-            *self = Self::Receiving(options.open(directory)?);
+            let receiver = Pipeline::BETWEEN_NODES.receiver(0..u64::MAX);
+            *self = Self::Receiving(options.open(directory)?, receiver);
         }
-        let Self::Receiving(file) = self else { bail!(STARTED_OVER) };
-        ensure!(file.metadata()?.len() == offset, "a part is missing, or was sent twice");
-        let chunk = unpack(packed, CHUNK_LEN)?;
-        require_room(file, chunk.len() as u64)?;
-        Ok(file.write_all_at(&chunk, offset)?)
+        let Self::Receiving(file, receiver) = self else { bail!(STARTED_OVER) };
+        receiver.append(offset, packed, |chunk| {
+            require_room(file, chunk.len() as u64)?;
+            Ok(file.write_all_at(chunk, offset)?)
+        })
     }
 
     /// Opens the file, which cannot be written afterwards.
     fn open(&mut self, commit: &Commit) -> Result<Reader> {
-        let Self::Receiving(file) = std::mem::take(self) else { bail!(STARTED_OVER) };
+        let Self::Receiving(file, _) = std::mem::take(self) else { bail!(STARTED_OVER) };
         Reader::open_received(file, commit).context("cannot read the copy of its memory")
     }
 }
@@ -165,7 +164,7 @@ fn resume(it: &HomeMoves, job: u32) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holon_checkpoint_file::Writer;
+    use holon_checkpoint_file::{pack, Writer};
 
     #[test]
     fn only_the_announced_checkpoint_is_opened_and_only_once() -> Result<()> {
@@ -173,7 +172,7 @@ mod tests {
         let save = || {
             let path = directory.path().join("saved");
             let commit = Writer::create(Box::new(File::create(&path)?))?.commit()?;
-            anyhow::Ok((commit, super::super::pack(&std::fs::read(path)?)))
+            anyhow::Ok((commit, pack(&std::fs::read(path)?)))
         };
         let ((earlier, _), (commit, packed), mut stage) = (save()?, save()?, Stage::default());
         assert!(stage.write(directory.path(), 4096, &packed).is_err());

@@ -7,7 +7,8 @@ use crate::cluster::record::checkpoints::FileId;
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use anyhow::{ensure, Result};
-use holon_checkpoint_file::{Reader, Sink};
+use holon_api::loan::CHUNK_LEN;
+use holon_checkpoint_file::{Pipeline, Reader, Receiver, Sink};
 use std::fs::File;
 use std::sync::Arc;
 
@@ -30,19 +31,17 @@ pub(super) fn discard(cluster: &Cluster, job: u32, file: FileId) {
 pub(super) struct Incoming {
     pub(super) file: FileId,
     sink: Bounded,
-    len: u64,
+    receiver: Receiver,
 }
 
 impl Incoming {
     pub(super) fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Self> {
-        create(cluster, job).map(|(file, sink)| Self { file, sink, len: 0 })
+        let receiver = Pipeline::plain(CHUNK_LEN, 1).receiver(0..u64::MAX);
+        create(cluster, job).map(|(file, sink)| Self { file, sink, receiver })
     }
 
     pub(super) fn append(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
-        ensure!(offset == self.len, "the file continues at byte {}, not at {offset}", self.len);
-        self.sink.write_at(offset, bytes)?;
-        self.len += bytes.len() as u64;
-        Ok(())
+        self.receiver.append(offset, bytes, |chunk| self.sink.write_at(offset, chunk))
     }
 
     /// Syncs and verifies the checkpoint with which it ends.
@@ -50,7 +49,7 @@ impl Incoming {
         self.sink.sync()?;
         let file = File::open(disk::path(&self.sink.cluster.node, self.sink.job, self.file))?;
         // The next write would replace what a failed one has left.
-        ensure!(file.metadata()?.len() == self.len, "a write to it has failed");
+        ensure!(file.metadata()?.len() == self.receiver.position(), "a write to it has failed");
         Reader::open(file, None, &|_, _| {})
     }
 }
