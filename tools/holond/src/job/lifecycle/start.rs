@@ -4,6 +4,7 @@ use super::{end, login, logout, periodic, quota, rivals};
 use crate::cluster::nodes::load;
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::checkpoints::Checkpoints;
+use crate::cluster::record::files::Location;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::service::Service;
@@ -204,7 +205,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         resources: spec.resources,
         limits: spec.limits.clone(),
         has_terminal: spec.detach && spec.terminal.is_some(),
-        is_portable: spec.portable,
+        files: if spec.portable { Location::Portable } else { Location::Local },
         carried: Vec::new(),
         addresses: spec.addresses.clone(),
         hostname: None,
@@ -212,9 +213,8 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         moved_in_run: 0,
         ended: None,
         moving_to: None,
-        takes_files: false,
         both_fence: false,
-        disk_node: None,
+        stays_away: false,
         workspace: workspace::of(spec),
         is_login: spec.login && login::is_plain(spec),
         reset_connections: spec.reset_connections,
@@ -363,7 +363,7 @@ fn streams(
         _ if has_client => (stdio::attended(spec, account.uid, fds)?, Some(Purpose::Foreground)),
         Some(size) => {
             let log = stdio::log(*job, account, is_again)?;
-            let terminal = if record.is_portable {
+            let terminal = if record.is_portable() {
                 let pty = stdio::portable_terminal(ensure_init(jobs, record)?.pid, account.uid)?;
                 stdio::of_terminal(pty, size)?
             } else {
