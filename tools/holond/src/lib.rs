@@ -68,5 +68,3 @@ pub mod wireguard;
 
 pub use cluster::membership::force_membership;
 pub use kernel::restart_block::{sleep_in, Sleep};
-
-use holon_checkpoint_file as checkpoint_file;
