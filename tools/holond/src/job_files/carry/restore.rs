@@ -1,6 +1,6 @@
 //! Restores the files of a job from a checkpoint, which may be untrusted.
 
-pub(crate) mod lent;
+pub(crate) mod loan_rules;
 
 use super::ancestor::Ancestor;
 use super::baseline::Baseline;

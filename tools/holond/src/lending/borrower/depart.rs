@@ -15,7 +15,7 @@ use crate::job::lent::{reach, Absence};
 use crate::job::lifecycle::end;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::carry::moving::sync_originals;
-use crate::job_files::carry::restore::lent::Links;
+use crate::job_files::carry::restore::loan_rules::Links;
 use crate::job_files::carry::restore::Files;
 use crate::job_files::{software, Progress};
 use crate::lending::Lending;

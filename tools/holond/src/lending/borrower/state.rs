@@ -5,7 +5,7 @@ use crate::checkpoint::replicas::state::Timer;
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::job::lent::Absence;
-use crate::job_files::carry::restore::lent::Links;
+use crate::job_files::carry::restore::loan_rules::Links;
 use holon_api::loan::LoanId;
 use holon_api::{ApiError, Code};
 use parking_lot::Mutex;
