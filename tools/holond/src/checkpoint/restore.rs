@@ -2,7 +2,6 @@
 //! of its home, except that everything comes from the file. See `docs/internals/checkpoints.md`.
 
 pub(crate) mod draft;
-mod lent;
 mod limits;
 pub(crate) mod processes;
 mod rights;
@@ -111,7 +110,7 @@ fn read_stored<'a>(
     record: &JobRecord,
 ) -> Result<Saved<'a>, ApiError> {
     let saved = match record.checkpoints.last.as_ref().is_some_and(|last| last.is_untrusted) {
-        true => lent::read(it, reader, record),
+        true => Saved::read_untrusted(it, reader, record),
         false => Saved::read(&it.files.digests, reader, &record.account, Audience::Cluster),
     };
     let saved = saved.map_err(refused)?;

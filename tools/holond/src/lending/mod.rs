@@ -1,5 +1,5 @@
-//! Runs jobs on the machines of other people. The [`borrower`] is the cluster to which a job belongs,
-//! and the [`lender`] runs it. Neither trusts the other.
+//! Runs jobs on the machines of other people. The [`borrower`] is the cluster to which a job
+//! belongs, and the [`lender`] runs it. Neither trusts the other.
 
 pub(crate) mod borrower;
 pub(crate) mod lender;

@@ -4,12 +4,12 @@
 //! when a majority has that record. Whichever record a takeover finds, its checkpoint exists.
 
 use super::copies;
-use super::disk::{self, Output};
+use super::disk;
 use super::share::Bounded;
 use super::state::{Chain, Work};
 use crate::checkpoint::save::Saved;
 use crate::cluster::failover::takeover;
-use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
+use crate::cluster::record::checkpoints::{Stored, COPIES};
 use crate::cluster::record::JobRecord;
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::table::store;
@@ -152,11 +152,8 @@ fn reads_pieces(cluster: &Cluster) -> Option<bool> {
 }
 
 fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Chain> {
-    let nonce = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
-    let file = FileId { run: job.restarts, first: job.checkpoints.number() + 1, nonce };
-    let output = Output::open(&cluster.node, job.job, file, 0)?;
+    let (file, sink) = Bounded::create(cluster, job)?;
     let format = if reads_pieces(cluster) == Some(true) { Format::Pieces } else { Format::Whole };
-    let sink = Bounded { cluster: cluster.clone(), job: job.job, output };
     let writer = Writer::with_format(Box::new(sink), format);
     let writer = writer.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?;
     Ok(Chain { file, writer, memo: Default::default(), seed: None })

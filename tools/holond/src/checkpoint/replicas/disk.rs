@@ -57,11 +57,11 @@ pub(super) fn is_garbage(job: Option<&JobRecord>, own: u32, file: FileId, idle: 
 }
 
 /// A file that is being written.
-pub(crate) struct Output(File);
+pub(super) struct Output(File);
 
 impl Output {
     /// Opens a file that has at least `len` bytes. With 0, it is created if necessary.
-    pub(crate) fn open(node: &Node, job: u32, file: FileId, len: u64) -> Result<Self> {
+    pub(super) fn open(node: &Node, job: u32, file: FileId, len: u64) -> Result<Self> {
         let (directory, path) = (node.state_dir.join(DIRECTORY), path(node, job, file));
         let open = || -> Result<Self> {
             DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;

@@ -1,6 +1,8 @@
 //! Keeps one user's checkpoints from taking all the space of a node.
 
 use super::disk::{self, Output};
+use crate::cluster::record::checkpoints::FileId;
+use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use anyhow::{ensure, Result};
 use holon_checkpoint_file::Sink;
@@ -36,7 +38,17 @@ pub(super) fn require_within(cluster: &Cluster, job: u32, len: u64, free: u64) -
 pub(crate) struct Bounded {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) job: u32,
-    pub(crate) output: Output,
+    output: Output,
+}
+
+impl Bounded {
+    /// Creates the file for a job's next checkpoint.
+    pub(crate) fn create(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<(FileId, Self)> {
+        let nonce = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
+        let file = FileId { run: job.restarts, first: job.checkpoints.number() + 1, nonce };
+        let output = Output::open(&cluster.node, job.job, file, 0)?;
+        Ok((file, Self { cluster: cluster.clone(), job: job.job, output }))
+    }
 }
 
 impl Sink for Bounded {

@@ -5,6 +5,7 @@ use super::software::Software;
 use super::{device, refused, rights};
 use crate::checkpoint::sections;
 use crate::checkpoint::Checkpoints;
+use crate::cluster::record::JobRecord;
 use crate::host::mounts::{self, NfsMount};
 use crate::host::rights::as_user;
 use crate::host::users::Account;
@@ -45,6 +46,21 @@ impl<'a> Saved<'a> {
         audience: Audience,
     ) -> Result<Self> {
         Self::read_with(digests, reader, account, audience, &|job| Processes::read(reader, job))
+    }
+
+    /// Reads a stored checkpoint that a lender may have written. It is confined like an exported
+    /// file, and also to what the job had when it was started.
+    pub(super) fn read_untrusted(
+        it: &Checkpoints,
+        reader: &'a Reader,
+        job: &JobRecord,
+    ) -> Result<Self> {
+        let account = job.command_account();
+        ensure!(account.sandbox.is_some(), "the record of the job has no sandbox");
+        let mut saved = Self::read(&it.files.digests, reader, &account, Audience::User)?;
+        saved.job.node = it.node.config.name(job.home);
+        saved.files.bind(&it.files, job)?;
+        saved.confine(&account, &job.limits).map(|()| saved)
     }
 
     pub(super) fn read_with(

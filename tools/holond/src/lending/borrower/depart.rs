@@ -2,6 +2,7 @@
 
 use super::incoming;
 use super::state::Loan;
+use crate::checkpoint::replicas::share::Bounded;
 use crate::checkpoint::replicas::state::Timer;
 use crate::checkpoint::replicas::{commit, disk, keeper};
 use crate::checkpoint::restore;
@@ -133,7 +134,7 @@ impl Departure<'_> {
         let packages = software::versions()?;
         File::open("/dev/urandom")?.read_exact(&mut token)?;
         let id = LoanId { job: record.job, token: u64::from_le_bytes(token) };
-        let (file, sink) = incoming::create(&it.cluster, record)?;
+        let (file, sink) = Bounded::create(&it.cluster, record)?;
         // The loan cannot lapse while this refers to it.
         let mut held = None;
         let mut leave = |saved: &Saved| {

@@ -1,7 +1,7 @@
 //! A checkpoint file that a lender is sending. It can only be appended to, so the lender cannot
 //! change a checkpoint after it has been checked.
 
-use crate::checkpoint::replicas::disk::{self, Output};
+use crate::checkpoint::replicas::disk;
 use crate::checkpoint::replicas::share::Bounded;
 use crate::cluster::record::checkpoints::FileId;
 use crate::cluster::record::JobRecord;
@@ -11,14 +11,6 @@ use holon_api::loan::CHUNK_LEN;
 use holon_checkpoint_file::{Pipeline, Reader, Receiver, Sink};
 use std::fs::File;
 use std::sync::Arc;
-
-/// Creates the file for a job's next checkpoint, within its user's share of the disk.
-pub(super) fn create(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<(FileId, Bounded)> {
-    let nonce = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
-    let file = FileId { run: job.restarts, first: job.checkpoints.number() + 1, nonce };
-    let output = Output::open(&cluster.node, job.job, file, 0)?;
-    Ok((file, Bounded { cluster: cluster.clone(), job: job.job, output }))
-}
 
 /// Removes a file that no record has named. The sweep removes the others in due course.
 pub(super) fn discard(cluster: &Cluster, job: u32, file: FileId) {
@@ -37,7 +29,7 @@ pub(super) struct Incoming {
 impl Incoming {
     pub(super) fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Self> {
         let receiver = Pipeline::plain(CHUNK_LEN, 1).receiver(0..u64::MAX);
-        create(cluster, job).map(|(file, sink)| Self { file, sink, receiver })
+        Bounded::create(cluster, job).map(|(file, sink)| Self { file, sink, receiver })
     }
 
     pub(super) fn append(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {

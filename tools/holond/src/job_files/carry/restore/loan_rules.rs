@@ -1,6 +1,6 @@
 //! The rules for the files that go to a lender, and for those that come back.
 
-use super::{free_len, Files};
+use super::Files;
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::JobRecord;
 use crate::cluster::table::store::STATE_DIR;
@@ -17,6 +17,7 @@ use crate::job_files::JobFiles;
 use anyhow::{ensure, Result};
 use holon_checkpoint_file::{Content, Reader};
 use holon_filetree::names::SET_ID;
+use holon_filetree::Capacity;
 use std::collections::HashSet;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -89,7 +90,7 @@ impl Files {
         // Equal blocks are stored once, so a small checkpoint could fill the disk.
         let items = files.directories.iter().flat_map(|directory| directory.listing.values());
         let len = stored_len(items).saturating_add(files.log.stored_len());
-        let fits = len <= free_len(STATE_DIR) / 2;
+        let fits = len <= Capacity::available_for(STATE_DIR) / 2;
         ensure!(
             fits,
             "its {} MiB of files exceed half of the free space in {STATE_DIR}",
