@@ -143,7 +143,6 @@ pub fn run() -> Result<()> {
         }
     }
     agreement::open(&daemon.cluster)?;
-    membership::begin(&daemon.cluster)?;
     store::load(&daemon.cluster);
     // This must precede the cordon, or the module would admit guests in the meantime.
     let owner = Owner::new(&daemon.cluster);
@@ -294,7 +293,9 @@ pub(crate) mod tests {
         let text = format!("[holon]\nencryption=\"plain\"\n{nodes}");
         let config = Config::parse(&text, &format!("node{}", own + 1)).expect("good");
         let node = Node::new(config, Err("no module".into()), state_dir);
-        Daemon::new(node, Tunnel::default())
+        let daemon = Daemon::new(node, Tunnel::default());
+        agreement::fake::install(&daemon.cluster);
+        daemon
     }
 
     #[test]

@@ -66,5 +66,4 @@ mod transfer;
 pub mod volume;
 pub mod wireguard;
 
-pub use cluster::membership::force_membership;
 pub use kernel::restart_block::{sleep_in, Sleep};

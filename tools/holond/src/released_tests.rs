@@ -47,7 +47,7 @@ impl StateDir {
         let config = Config::parse(&text, "node1").expect("a valid file");
         let daemon =
             Daemon::new(Node::new(config, Err("no module".into()), &self.0), Tunnel::default());
-        membership::begin(&daemon.cluster).expect("the members are loaded");
+        membership::persist::load(&daemon.cluster).expect("the members are loaded");
         store::load(&daemon.cluster);
         daemon
     }
@@ -67,10 +67,7 @@ fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
             serde_json::to_value(list::jobs(&daemon.jobs, true, false).items).expect("JSON");
         assert_eq!(listed, *expected);
         assert_eq!(daemon.cluster.state().jobs.next_number(), next_number);
-        assert!(
-            daemon.cluster.is_majority(&[0, 1]) && !daemon.cluster.is_majority(&[0]),
-            "node1 keeps its vote"
-        );
+        assert!(daemon.cluster.state().membership.awaits_finish(), "it is no new node");
         assert!(!store::is_current(&daemon.cluster));
         store::write(&daemon.cluster);
         assert!(store::is_current(&daemon.cluster));
@@ -122,7 +119,7 @@ fn format_2() {
         daemon.cluster.state().jobs_whole_since.as_deref(),
         Some("2026-12-26T06:22:54.948Z")
     );
-    assert_eq!(daemon.cluster.state().membership.ours.sets, [(65536, config.members())].into());
+    assert_eq!(daemon.cluster.state().membership.ours.former, [(65536, config.members())].into());
     let account = daemon.cluster.job(1).expect("known").account;
     assert_eq!(account.groups, [787, 1000]);
     assert!(account.group_names.expect("stored").contains(&(787, "holon".into())));
@@ -167,7 +164,7 @@ fn format_3() {
     assert_eq!(config.job_addresses.len(), 2);
     let state = daemon.cluster.state();
     assert_eq!(state.jobs_whole_since.as_deref(), Some("2026-12-30T03:40:35.662Z"));
-    assert_eq!(state.membership.ours.sets, [(65536, config.members())].into());
+    assert_eq!(state.membership.ours.former, [(65536, config.members())].into());
     assert!(state.jobs.all().all(|job| job.unknown.is_empty()), "every field is still understood");
     assert_eq!(state.jobs.get(1).and_then(|job| job.hostname.as_deref()), Some("node2"));
     drop(state);

@@ -20,6 +20,8 @@ use crate::node::console;
 const ANSWER_MAX: Duration = Duration::from_secs(900);
 /// How long nodes may take to see each other.
 const JOIN_MAX_S: u32 = 60;
+/// A new cluster needs all of its nodes until it has its log. An upgraded one waits for a command.
+const HAS_LOG: &str = r#".quorum or any(.alarms[]?; contains("upgrade finish"))"#;
 
 /// Makes all nodes of a new cluster ready, in parallel. `boots` says how each was started.
 pub(crate) fn all(instance: &Instance, boots: &[Boot]) -> Result<()> {
@@ -54,7 +56,7 @@ pub(crate) fn one(instance: &mut Instance, node: usize, boot: Boot) -> Result<()
     }
     let status = instance.status()?;
     let seen = status.nodes.iter().filter(|state| **state == NodeState::Running).count();
-    await_members(instance, node, seen)
+    await_members(instance, node, seen, "true")
 }
 
 /// Like [`one`], but does not wait for the node to see its peers.
@@ -81,7 +83,7 @@ fn await_all_members(instance: &Instance) -> Result<()> {
         return Ok(());
     }
     let all = instance.config.nodes;
-    on_all(instance, |instance, node| await_members(instance, node, all))
+    on_all(instance, |instance, node| await_members(instance, node, all, HAS_LOG))
 }
 
 /// Runs `steps` on a booting node. If the emulator makes its kernel panic, the node is started
@@ -259,14 +261,15 @@ fn nodes_toml(config: &Config) -> Result<String> {
     Ok(toml)
 }
 
-/// Waits until a node's own `clusterctl status` counts `seen` members that are up.
-fn await_members(instance: &mut Instance, node: usize, seen: usize) -> Result<()> {
+/// Waits until a node's own `clusterctl status` counts `seen` members that are up, and meets the
+/// condition `also` for `jq`.
+fn await_members(instance: &mut Instance, node: usize, seen: usize, also: &str) -> Result<()> {
     let ssh = instance.ssh_unchecked(node)?;
     // One connection asks again and again: a session for each try would cost more than the answer.
     let line = format!(
         "for try in $(seq {}); do \
            up=$(clusterctl status -o json 2>/run/testbed.err | \
-                jq '[.nodes[] | select(.state == \"up\")] | length'); \
+                jq 'select({also}) | [.nodes[] | select(.state == \"up\")] | length'); \
            [ \"${{up:-0}}\" -ge {seen} ] && exit 0; sleep 0.25; \
          done; clusterctl status; cat /run/testbed.err; \
          journalctl -b --no-pager -n 30 -u holond; dmesg | tail -n 30; exit 1",
@@ -275,7 +278,7 @@ fn await_members(instance: &mut Instance, node: usize, seen: usize) -> Result<()
     let output = ssh.capture(&line)?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        bail!("does not see {seen} nodes up after {JOIN_MAX_S} s:\n{said}");
+        bail!("does not see {seen} nodes up, or has no quorum, after {JOIN_MAX_S} s:\n{said}");
     }
     Ok(())
 }

@@ -3,23 +3,24 @@
 //! A cluster that was upgraded from release 0.1.0 has no log until [`found`] creates it.
 //! `docs/internals/cluster.md` explains the protocol.
 
+#[cfg(test)]
+pub(crate) mod fake;
 pub(super) mod founding;
 pub(crate) mod grants;
 mod replica;
 #[cfg(test)]
 mod tests;
 
+use super::membership::{persist, Stage};
 use super::Cluster;
 use crossbeam_channel::Receiver;
-pub(crate) use founding::{awaits_finish, found, LogReport};
-pub(super) use founding::{heard, report};
+pub(crate) use founding::{found, FINISH};
 use holon_api::{ApiError, Code};
 use holon_cluster_state::{Agreed, Entry, Outcome};
 use holon_raft::{Log, Status};
 use parking_lot::Mutex;
 pub(crate) use replica::{open, DIRECTORY};
 pub(super) use replica::{register, update_voters};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -32,34 +33,51 @@ const UNAVAILABLE: &str = "cannot use the cluster's log";
 pub(super) struct Agreement {
     log: OnceLock<Log>,
     replica: Arc<replica::Replica>,
-    /// Whether no earlier release has run on this node.
-    is_new: AtomicBool,
     /// Held while the log is created.
     creating: Mutex<()>,
+    #[cfg(test)]
+    fake_entries: Mutex<u64>,
 }
 
-/// Fails if the cluster still uses the protocol of release 0.1.0. A new node that is alone creates
-/// its log only here, because it cannot be added to another cluster afterwards.
+/// Prepares for a service or a volume, which exists only in the log. A node that is alone keeps its
+/// log from then on, so it can no longer be added to another cluster.
 pub(crate) fn require(cluster: &Cluster) -> Result<(), ApiError> {
-    if cluster.uses_log() {
-        return Ok(());
+    check_created(cluster)?;
+    let is_alone = cluster.state().membership.stage == Stage::Alone;
+    if is_alone {
+        persist::set_stage(cluster, Stage::Sealed).map_err(|it| unavailable(format!("{it:#}")))?;
     }
-    if founding::is_new(cluster) && cluster.node.config.nodes.len() == 1 {
-        return found(cluster);
-    }
+    Ok(())
+}
+
+fn check_created(cluster: &Cluster) -> Result<(), ApiError> {
+    let membership = &cluster.state().membership;
+    let fix = match () {
+        () if membership.awaits_finish() => FINISH,
+        () if membership.has_no_log() => "start all nodes that nodes.toml lists",
+        () => return Ok(()),
+    };
     Err(ApiError::new(Code::Refused, UNAVAILABLE, "this cluster has no replicated log yet")
-        .fix("start all nodes with this release, and run `clusterctl upgrade finish`"))
+        .fix(fix))
 }
 
 /// Commits an entry, and waits until this node has applied it. After an error, the entry may still
 /// take effect.
 pub(crate) fn propose(cluster: &Cluster, entry: Entry) -> Result<Outcome, ApiError> {
+    #[cfg(test)]
+    if raft(cluster).is_err() {
+        return fake::propose(cluster, &entry);
+    }
     await_open(cluster)?;
     append(cluster, &entry)
 }
 
 /// Waits until this node has applied every entry that was committed before the call.
 pub(crate) fn sync(cluster: &Cluster) -> Result<(), ApiError> {
+    #[cfg(test)]
+    if raft(cluster).is_err() {
+        return fake::sync(cluster);
+    }
     await_open(cluster)?;
     raft(cluster)?.sync(COMMIT_TIME).map_err(unavailable)?;
     update_voters(cluster);
@@ -110,7 +128,7 @@ fn await_open(cluster: &Cluster) -> Result<(), ApiError> {
     if is_open(cluster) {
         return Ok(());
     }
-    require(cluster)?;
+    check_created(cluster)?;
     match wait_until_open(cluster, COMMIT_TIME) {
         true => Ok(()),
         false => Err(unavailable("this node has not received the log from a quorum yet")),

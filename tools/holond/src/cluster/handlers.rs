@@ -4,9 +4,9 @@ use super::failover::verdict::DownFor;
 use super::nodes::cordons::{self, SetCordon};
 use super::nodes::load::{self, GetLoad, UpdateLoad};
 use super::peers::{self, Hello};
-use super::requests::{AcceptRun, GetJob, GetVote, Grant, GrantJobNumber, JobLookup, UpdateJobs};
+use super::requests::{GetJob, JobLookup, UpdateJobs};
 use super::table::merge;
-use super::{votes, Cluster};
+use super::Cluster;
 use holon_api::{ApiError, Code};
 use std::sync::Arc;
 
@@ -27,18 +27,8 @@ pub(super) fn register(cluster: &Arc<Cluster>) {
         cluster.listener().cordon_changed();
         Ok(())
     });
-    handlers.add(cluster, |cluster, DownFor { slot, sets }, _| {
-        let has_vote = cluster.uses_log() || cluster.state().membership.votes_by(&sets);
-        let time = cluster.down_for(slot).filter(|_| has_vote);
-        Ok(time.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
-    });
-    handlers.add(cluster, |cluster, GrantJobNumber { job, sets }, _| {
-        // A node that has just started does not know yet which numbers are in use.
-        let is_synced = cluster.is_synced();
-        let mut state = cluster.state();
-        let may_grant = is_synced && state.membership.votes_by(&sets);
-        let granted = may_grant && state.jobs.grant(job);
-        Ok(Grant { granted, max: state.jobs.last_number() })
+    handlers.add(cluster, |cluster, DownFor { slot, .. }, _| {
+        Ok(cluster.down_for(slot).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
     });
     handlers.add(cluster, |cluster, GetJob { job }, _| {
         let state = cluster.state();
@@ -51,12 +41,6 @@ pub(super) fn register(cluster: &Arc<Cluster>) {
     handlers.add(cluster, |cluster, UpdateJobs { records }, _| {
         merge::take(cluster, records);
         Ok(())
-    });
-    handlers.add(cluster, |cluster, GetVote { job, restarts, home }, _| {
-        Ok(votes::vote(cluster, job, restarts, home))
-    });
-    handlers.add(cluster, |cluster, AcceptRun { record, sets }, _| {
-        votes::accept(cluster, record, &sets)
     });
     handlers.add(cluster, |cluster, SetCordon { slot, update }, _| {
         cordons::receive(cluster, slot, update);

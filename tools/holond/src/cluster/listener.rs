@@ -25,13 +25,12 @@ pub(crate) struct DeathNotice {
 
 /// Acts on the cluster's decisions, so that this module need not know about processes and clients.
 ///
-/// The methods are called synchronously, without the state lock. Their order matters. For
-/// example, jobs must be fenced before a new membership is written to disk.
+/// The methods are called synchronously, without the state lock.
 pub(crate) trait Listener: Send + Sync {
     /// A node was cordoned or uncordoned, or has begun or ceased to take guests.
     fn cordon_changed(&self);
 
-    /// A peer has reported its membership, so this node may have lost the quorum.
+    /// The voters or a peer's report have changed, so this node may have lost the quorum.
     fn membership_reported(&self);
 
     /// The first state exchange with the peer's current daemon is in progress.

@@ -1,190 +1,189 @@
-//! Cluster membership: which nodes form a quorum. The replicated log decides that ([`voters`]). A
-//! cluster that has no log yet uses the following protocol of release 0.1.0.
+//! Which nodes form a quorum. The replicated log decides that, so a node without it has none.
 //!
-//! A majority of the old file and a majority of the new one need not overlap. Each node therefore
-//! stores the last committed membership and any proposed ones, with sequence numbers. A quorum is a
-//! majority of each of them and of the file. A new membership is proposed when all connected nodes
-//! have it in their file and form a quorum, and it is committed when a quorum has stored it.
-//! Of two rival proposals some node has stored both, so the second needs a majority of the first.
-//!
-//! This module holds the rules. [`persist`] stores memberships, [`departed`] tracks nodes that have
-//! left, and [`quorum`] answers queries from the rest of the daemon.
+//! This module holds the rules. [`persist`] loads what a node knows before it has the log,
+//! [`departed`] tracks nodes that have left, and [`quorum`] answers queries from the rest of the
+//! daemon.
 
 pub(crate) mod departed;
-mod persist;
+pub(crate) mod persist;
 mod quorum;
-mod voters;
 
-use super::agreement::LogReport;
-use crate::config::Members;
-pub use persist::force_membership;
-pub(crate) use persist::{begin, heard};
+use crate::config::{Config, Members};
+use holon_api::id::SLOTS_MAX;
+use holon_raft::{NodeId, Slots};
+use netproto::lease::VoterSet;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
-pub(crate) use voters::Voters;
 
-/// The committed membership followed by the proposed ones, each with its sequence number.
+/// The memberships of the votes that preceded the log: the committed one followed by the proposed
+/// ones, each with its sequence number.
 pub(crate) type Sets = BTreeSet<(u64, Members)>;
 
-/// The first sequence number of memberships with several nodes. One that a machine stored when it
-/// ran alone, or that was derived from a version without memberships, is therefore always older.
-const CLUSTER: u64 = 1 << 16;
-
-/// The membership state that a node stores and reports to its peers.
+/// A node's place in its nodes.toml, as it reports it and as earlier releases have stored it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Member {
     /// The nodes in its nodes.toml.
     pub(crate) file: Members,
-    /// Every identity under which this disk has been started. It has one vote, whatever its key and
-    /// name are.
+    /// The identities under which its disk has been started.
     pub(crate) ids: Members,
-    /// The memberships on its disk. If there are none, the node is new or has lost its disk, and
-    /// cannot vote yet.
+    /// The memberships under which it takes part in those votes. This release reports none, so a
+    /// 0.2.0 node without the log neither counts on its vote nor leaves takeovers to it.
     pub(crate) sets: Sets,
+    /// The ones under which it took part before it got this release.
+    #[serde(default, skip_serializing_if = "Sets::is_empty")]
+    pub(crate) former: Sets,
 }
 
-impl Member {
-    /// The state of a node that has always had this nodes.toml.
-    pub(crate) fn first(own: u32, file: Members) -> Self {
-        let sets = [(0, file.clone())].into();
-        Self { sets, ..Self::default() }.started(own, file)
-    }
-
-    /// The state of the same disk after the daemon has started with this file.
-    fn started(mut self, own: u32, file: Members) -> Self {
-        self.ids.extend(file.iter().filter(|(slot, _)| *slot == own).cloned());
-        self.file = file;
-        self
-    }
-
-    fn is_new(&self) -> bool {
-        self.sets.is_empty()
-    }
+/// How far a node is on its way to the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// It has the data of release 0.1.0, and waits for `clusterctl upgrade finish`.
+    Upgraded,
+    /// It gets the log as soon as all nodes are up.
+    #[default]
+    New,
+    /// It is the only node in its nodes.toml, and drops its log when that lists others.
+    Alone,
+    /// It has had the cluster's log, even if its copy has been discarded since.
+    Sealed,
 }
 
-/// This node's membership state, with the latest report from each connected peer.
+/// What a node tells its peers about its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogReport {
+    /// Identifies its disk.
+    pub(crate) id: NodeId,
+    pub(crate) is_new: bool,
+    /// Whether it has, or has had, the log.
+    pub(crate) is_sealed: bool,
+    pub(crate) is_open: bool,
+}
+
+/// The log's membership, as this node knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Voters {
+    pub(crate) own: NodeId,
+    /// The voters and the learners.
+    pub(crate) members: BTreeSet<NodeId>,
+    /// A quorum is a majority of each of these. There is none until this node has received the log.
+    pub(crate) sets: Vec<Slots>,
+    /// The announced successor of `sets`, or empty.
+    pub(crate) next: Slots,
+    /// The configured nodes, which stand in for unknown `sets`.
+    pub(crate) listed: Slots,
+}
+
+/// This node's membership state, with the latest reports from each connected peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Membership {
     own: u32,
-    /// This node's own state.
+    pub(crate) stage: Stage,
     pub(crate) ours: Member,
-    /// The latest report from each connected peer.
-    said: BTreeMap<u32, Member>,
-    /// When the memberships last changed, or a removed node last disconnected.
-    pub(crate) since: Instant,
-    /// Present once this node is sealed. It then replaces the sets in `ours` and `said`.
-    pub(crate) log: Option<Voters>,
-    /// What each connected peer has reported about its log.
+    pub(crate) log: Voters,
+    pub(crate) said: BTreeMap<u32, Member>,
     pub(crate) reports: BTreeMap<u32, LogReport>,
+    /// When a member was last removed or replaced, or a removed node last disconnected.
+    pub(crate) since: Instant,
 }
 
 impl Default for Membership {
     fn default() -> Self {
-        Self::new(0, Member::default())
+        Self {
+            own: 0,
+            stage: Stage::default(),
+            ours: Member::default(),
+            log: Voters::default(),
+            said: BTreeMap::new(),
+            reports: BTreeMap::new(),
+            since: Instant::now(),
+        }
     }
 }
 
 impl Membership {
-    /// The state before any peer has reported.
-    pub(crate) fn new(own: u32, ours: Member) -> Self {
-        Self {
-            own,
-            ours,
-            said: BTreeMap::new(),
-            since: Instant::now(),
-            log: None,
-            reports: BTreeMap::new(),
-        }
+    /// The state of a new node, before any peer has reported.
+    pub(crate) fn new(config: &Config) -> Self {
+        let (own, file) = (config.own, config.members());
+        let ids = file.iter().filter(|(slot, _)| *slot == own).cloned().collect();
+        let listed = file.iter().map(|(slot, _)| *slot).collect();
+        let ours = Member { file, ids, ..Member::default() };
+        Self { own, ours, log: Voters { listed, ..Voters::default() }, ..Self::default() }
     }
 
-    /// Merges a peer's report. Reports can arrive out of order.
-    pub(crate) fn hear(&mut self, from: u32, word: Member) {
-        let before = self.said.remove(&from).unwrap_or_default();
-        let sets = merged([&before.sets, &word.sets]);
-        self.said.insert(from, Member { sets, ..word });
-    }
-
-    /// Drops a peer's report, after it has disconnected or its daemon has restarted.
+    /// Drops a peer's reports, after it has disconnected or its daemon has restarted.
     pub(crate) fn forget(&mut self, slot: u32) {
         self.said.remove(&slot);
         self.reports.remove(&slot);
     }
 
-    fn member(&self, slot: u32) -> Option<&Member> {
-        if slot == self.own {
-            return Some(&self.ours);
-        }
-        self.said.get(&slot)
+    /// Whether this node has, or has had, the log.
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.stage == Stage::Sealed || !self.log.sets.is_empty()
     }
 
-    /// Whether the node in `slot` is the member `one`. A node that has not reported is assumed to
-    /// be the one in nodes.toml.
-    fn is(&self, slot: u32, one: &(u32, String)) -> bool {
-        match self.member(slot) {
-            Some(member) => member.ids.contains(one),
-            None => one.0 == slot && self.ours.file.contains(one),
-        }
+    /// Whether the log has yet to be created, as far as this node knows.
+    pub(crate) fn has_no_log(&self) -> bool {
+        !self.is_sealed() && !self.reports.values().any(|report| report.is_sealed)
     }
 
-    /// The number of these slots whose node belongs to `set`.
-    fn count(&self, set: &Members, slots: &[u32]) -> usize {
-        slots.iter().filter(|slot| set.iter().any(|one| self.is(**slot, one))).count()
+    /// Whether only `clusterctl upgrade finish` creates it.
+    pub(crate) fn awaits_finish(&self) -> bool {
+        self.has_no_log()
+            && (self.stage == Stage::Upgraded || self.reports.values().any(|it| !it.is_new))
     }
 
-    /// Whether these nodes are a majority of each membership and of the file.
-    fn are_most(&self, sets: &Sets, slots: &[u32]) -> bool {
-        let sets = sets.iter().map(|(_, set)| set);
-        sets.chain([&self.ours.file]).all(|set| self.count(set, slots) * 2 > set.len())
+    /// Whether the log still has a member in this slot with another disk than the present node's.
+    pub(crate) fn is_stranger(&self, slot: u32) -> bool {
+        let log = &self.log;
+        let mut members = log.members.iter().copied().filter(|member| member.slot() == slot);
+        let reported = self.reports.get(&slot).map(|report| report.id);
+        let id = if slot == self.own { Some(log.own) } else { reported.or_else(|| members.next()) };
+        members.any(|member| Some(member) != id)
     }
 
-    /// Whether a node's vote counts. A node that has not reported yet is assumed to have one.
+    /// Whether a node's vote counts.
     pub(crate) fn has_vote(&self, slot: u32) -> bool {
-        if let Some(log) = &self.log {
-            return log.sets.iter().any(|set| set.contains(&slot)) && !self.is_stranger(log, slot);
-        }
-        self.member(slot).is_none_or(|member| !member.is_new())
+        self.log.sets.iter().any(|set| set.contains(&slot)) && !self.is_stranger(slot)
     }
 
     /// Whether these are a quorum.
     pub(crate) fn is_majority(&self, slots: &[u32]) -> bool {
-        let mut voters = slots.to_vec();
-        voters.retain(|slot| self.has_vote(*slot));
-        if let Some(log) = &self.log {
-            let votes = |set: &BTreeSet<u32>| set.iter().filter(|it| voters.contains(it)).count();
-            return !log.sets.is_empty() && log.sets.iter().all(|set| votes(set) * 2 > set.len());
-        }
-        !self.ours.is_new() && self.are_most(&self.ours.sets, &voters)
+        let votes = |slot: &&u32| slots.contains(slot) && !self.is_stranger(**slot);
+        let sets = &self.log.sets;
+        !sets.is_empty() && sets.iter().all(|set| set.iter().filter(votes).count() * 2 > set.len())
     }
 
-    /// Whether the nodes that are neither `up` nor have `left` could form a quorum. This also uses
-    /// reported memberships that are not stored yet, so that a full disk cannot prevent fencing.
-    pub(crate) fn others_may_decide(&self, up: &[u32], left: &[u32]) -> bool {
-        if self.log.is_some() {
-            let seen = up.iter().chain(left).fold(0, |seen, slot| seen | (1u64 << slot));
-            let mut sets = self.voter_sets().into_iter();
-            return sets.any(|set| (set.size - (set.slots & seen).count_ones()) * 2 > set.size);
+    /// Every set whose majority may decide, now or soon. A member whose slot another machine has
+    /// taken counts towards the size, but has no slot.
+    pub(crate) fn voter_sets(&self) -> Vec<VoterSet> {
+        if self.awaits_finish() {
+            // Nodes of release 0.2.0 may still restart jobs by vote, among members that this node
+            // does not follow. No answer upholds a lease from this set.
+            return vec![VoterSet { slots: 0, size: 1 }];
         }
-        self.known_or_file().iter().any(|(_, set)| {
-            let seen = self.count(set, up) + self.count(set, left);
-            set.len().saturating_sub(seen) * 2 > set.len()
-        })
+        let log = &self.log;
+        let set_of = |set: &Slots| {
+            let slots = set.iter().filter(|slot| **slot < SLOTS_MAX && !self.is_stranger(**slot));
+            let size = u32::try_from(set.len()).unwrap_or(u32::MAX);
+            VoterSet { slots: slots.map(|slot| 1u64 << slot).sum(), size }
+        };
+        let unknown = log.sets.is_empty().then_some(&log.listed);
+        let sets = log.sets.iter().chain(unknown).chain([&log.next]);
+        sets.filter(|set| !set.is_empty()).map(set_of).collect()
+    }
+
+    /// Whether the nodes that are neither `up` nor have `left` could form a quorum.
+    pub(crate) fn others_may_decide(&self, up: &[u32], left: &[u32]) -> bool {
+        let seen = up.iter().chain(left).fold(0, |seen, slot| seen | (1u64 << slot));
+        let mut sets = self.voter_sets().into_iter();
+        sets.any(|set| (set.size - (set.slots & seen).count_ones()) * 2 > set.size)
     }
 
     /// Whether a slot's jobs may belong to another machine than the one in nodes.toml, in which
     /// case that one's reports do not count for them.
     pub(crate) fn changes_hands(&self, slot: u32) -> bool {
-        if let Some(log) = &self.log {
-            return log.sets.is_empty() || self.is_stranger(log, slot);
-        }
-        let mut known = self.ours.sets.iter().flat_map(|(_, set)| set);
-        self.ours.is_new() || known.any(|one| one.0 == slot && !self.is(slot, one))
-    }
-
-    /// Whether this node may vote for a requester that knows these memberships: it has a vote, and
-    /// knows of no other membership. A sealed node never may.
-    pub(crate) fn votes_by(&self, asked: &Sets) -> bool {
-        self.log.is_none() && !self.ours.is_new() && merged([asked, &self.ours.sets]) == *asked
+        self.log.sets.is_empty() || self.is_stranger(slot)
     }
 
     /// Whether all peers that have reported list the same nodes in nodes.toml.
@@ -192,82 +191,80 @@ impl Membership {
         self.said.values().all(|member| member.file == self.ours.file)
     }
 
-    /// Whether all nodes of the file have reported that file, and know of no other membership.
+    /// Whether all nodes of the file have reported that file.
     pub(crate) fn is_unanimous(&self) -> bool {
-        self.have_one_file()
-            && self.said.len() + 1 == self.ours.file.len()
-            && self.known().iter().all(|(_, set)| *set == self.ours.file)
+        self.have_one_file() && self.said.len() + 1 == self.ours.file.len()
     }
 
-    /// The nodes in any membership or in the file that are not among `up`.
-    pub(crate) fn missing(&self, up: &[u32]) -> Members {
-        let known = self.ours.sets.iter().flat_map(|(_, set)| set).chain(&self.ours.file);
-        known.filter(|one| !up.iter().any(|slot| self.is(*slot, one))).cloned().collect()
-    }
-
-    fn known_or_file(&self) -> Sets {
-        let mut sets = self.known();
-        if sets.is_empty() {
-            sets.insert((0, self.ours.file.clone()));
-        }
-        sets
-    }
-
-    fn known(&self) -> Sets {
-        merged(self.said.values().chain([&self.ours]).map(|member| &member.sets))
-    }
-
-    /// The memberships that this node has to store, given its peers' reports.
-    fn next(&self) -> Sets {
-        let file = &self.ours.file;
-        let voters = |is_one: &dyn Fn(&Sets) -> bool| -> Vec<u32> {
-            let all = self.said.iter().chain([(&self.own, &self.ours)]);
-            let able = all.filter(|(_, member)| !member.is_new() && is_one(&member.sets));
-            able.map(|(slot, _)| *slot).collect()
-        };
-        let mut sets = self.known();
-        let is_whole = self.have_one_file() && self.said.len() + 1 == file.len();
-        let first = if file.len() > 1 { CLUSTER } else { 0 };
-        let Some(last) = sets.last().cloned() else {
-            return if is_whole { [(first, file.clone())].into() } else { sets };
-        };
-        if self.ours.is_new() {
-            // The reporters must overlap every quorum that it was in before it lost its disk.
-            let told = voters(&|_| true);
-            let is_told = |set: &Members| {
-                let votes = self.count(set, &told) * 2 + self.count(set, &[self.own]);
-                votes > set.len() || (is_whole && set == file)
-            };
-            // A machine that has only run alone does not know what the cluster has recorded.
-            let is_of_cluster = last.0 >= first || is_whole;
-            let has_all = is_of_cluster && sets.iter().all(|(_, set)| is_told(set));
-            return if has_all { sets } else { Sets::new() };
-        }
-        if last.1 != *file || last.0 < first {
-            if self.have_one_file() && self.are_most(&sets, &voters(&|_| true)) {
-                sets.insert(((last.0 + 1).max(first), file.clone()));
-            }
-        } else if self.are_most(&sets, &voters(&|known| known.contains(&last))) {
-            return sets.split_off(&last);
-        }
-        sets
+    /// Whether the nodes that have reported are a majority of each membership that may have been
+    /// in force before the log. Otherwise the missing members may still be a cluster of their own.
+    pub(crate) fn has_former_majority(&self) -> bool {
+        let all = || self.said.values().chain([&self.ours]);
+        let known = || all().flat_map(|it| [&it.sets, &it.former]);
+        let in_force = known().filter_map(Sets::first).max();
+        known()
+            .flatten()
+            .filter(|it| Some(*it) >= in_force)
+            .all(|(_, set)| all().filter(|node| !node.ids.is_disjoint(set)).count() * 2 > set.len())
     }
 }
 
-/// The union of several nodes' memberships, without those that a committed one has replaced.
-fn merged<'a>(known: impl IntoIterator<Item = &'a Sets>) -> Sets {
-    let mut all = Sets::new();
-    let mut in_force: Option<&(u64, Members)> = None;
-    for sets in known {
-        in_force = in_force.max(sets.first());
-        all.extend(sets.iter().cloned());
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn membership(ids: &[u64], next: &[u32]) -> Membership {
+        let log = Voters {
+            members: ids.iter().copied().map(NodeId).collect(),
+            sets: vec![[0, 1, 2].into()],
+            next: next.iter().copied().collect(),
+            ..Voters::default()
+        };
+        Membership { log, ..Membership::default() }
     }
-    in_force.map(|first| all.split_off(first)).unwrap_or_default()
+
+    #[test]
+    fn a_learner_does_not_have_the_vote_of_its_predecessor() {
+        let successor = 257;
+        assert_eq!(NodeId(successor).slot(), 1);
+        let both = membership(&[0, 1, 2, successor], &[]);
+        assert!(!both.is_majority(&[0, 1]) && both.changes_hands(1));
+        assert!(both.others_may_decide(&[0, 1], &[]));
+        assert!(membership(&[0, 2, successor], &[]).is_majority(&[0, 1]));
+    }
+
+    #[test]
+    fn announced_voters_can_fence_but_do_not_vote() {
+        let growing = membership(&[0, 1, 2, 3, 4], &[0, 1, 2, 3, 4]);
+        assert!(growing.others_may_decide(&[0, 1], &[]) && !growing.is_majority(&[0, 3, 4]));
+    }
+
+    #[test]
+    fn a_node_has_no_lease_where_others_may_decide_without_the_log() {
+        let has_lease = |stage, (is_new, is_sealed)| {
+            let log = Voters { listed: [0, 1].into(), ..Voters::default() };
+            let reports = [(1, LogReport { id: NodeId(1), is_new, is_sealed, is_open: false })];
+            let it = Membership { stage, log, reports: reports.into(), ..Membership::default() };
+            assert!(!it.is_majority(&[0, 1]));
+            !it.others_may_decide(&[0, 1], &[])
+        };
+        let peers = [(true, false), (false, false), (false, true)];
+        assert_eq!(peers.map(|it| has_lease(Stage::New, it)), [true, false, true]);
+        assert_eq!(peers.map(|it| has_lease(Stage::Upgraded, it)), [false, false, true]);
+    }
+
+    #[test]
+    fn the_former_members_that_are_missing_must_be_a_minority() {
+        let set = |slots: std::ops::Range<u32>| slots.map(|it| (it, it.to_string())).collect();
+        let among_two = |former: Sets, sets: Sets| {
+            let ours = Member { ids: set(0..1), former, ..Member::default() };
+            let said = [(1, Member { ids: set(1..2), sets, ..Member::default() })].into();
+            Membership { ours, said, ..Membership::default() }.has_former_majority()
+        };
+        let of = |number, count| Sets::from([(number, set(0..count))]);
+        assert!(among_two(Sets::new(), Sets::new()) && among_two(of(5, 3), of(5, 3)));
+        assert!(!among_two(of(5, 4), Sets::new()) && !among_two(Sets::new(), of(5, 4)));
+        assert!(!among_two(of(5, 3), &of(5, 3) | &of(6, 5)), "a proposal may have been committed");
+        assert!(among_two(of(9, 2), of(5, 4)), "it was forced");
+    }
 }
-
-#[cfg(test)]
-mod simulation;
-
-#[cfg(test)]
-#[path = "membership_tests.rs"]
-mod tests;

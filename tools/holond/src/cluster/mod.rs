@@ -19,7 +19,6 @@ pub(crate) mod service;
 pub(crate) mod state;
 pub(crate) mod table;
 pub(crate) mod upkeep;
-mod votes;
 
 use crate::node::Node;
 use crate::rpc::{Handlers, Transport};
@@ -39,8 +38,6 @@ pub(crate) struct Cluster {
     agreement: agreement::Agreement,
     /// The version of the job table that is on disk. Taken before `state`.
     written: Mutex<Written>,
-    /// Held while the membership is written to disk. Taken before `state`.
-    recording: Mutex<()>,
     /// Held while this node's cordon is stored or passed to the module. Taken before `state`.
     admitting: Mutex<()>,
     /// Held while a takeover chooses a home. Taken before `state`.
@@ -63,7 +60,6 @@ impl Cluster {
             rpc: Transport::default(),
             agreement: Default::default(),
             written: Mutex::default(),
-            recording: Mutex::default(),
             admitting: Mutex::default(),
             intents: Mutex::default(),
             state: Mutex::new(State::new(&node.config)),

@@ -1,9 +1,9 @@
 //! Tracks which peers are connected, and exchanges state with them.
 
-use super::agreement::{self, LogReport};
+use super::agreement::{self, founding};
 use super::failover::verdict;
 use super::listener::DeathNotice;
-use super::membership::{self, Member};
+use super::membership::{self, LogReport, Member};
 use super::nodes::cordons::{self, CordonUpdate};
 use super::nodes::load::{self, NodeInfo};
 use super::nodes::unaware;
@@ -206,7 +206,7 @@ pub(crate) struct MembershipReport {
 }
 
 /// This node's state for a peer. The job records are sent after this snapshot is taken, so a peer
-/// that learns of a new membership also has all decisions that preceded it.
+/// that learns that this node is sealed also has all decisions that preceded that.
 pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
     let given_up = verdict::given_up(cluster, to);
     let (shared, load) = (cluster.node.config.shared(), load::info(cluster));
@@ -222,7 +222,7 @@ pub(crate) fn own_hello(cluster: &Cluster, to: u32) -> Hello {
         given_up,
         config,
         load,
-        log: Some(agreement::report(cluster, &state)),
+        log: Some(founding::report(cluster, &state)),
     }
 }
 
@@ -262,8 +262,15 @@ pub(crate) fn merge_hello(cluster: &Arc<Cluster>, from: u32, hello: &Hello) {
     if let Some(lives) = &hello.given_up {
         cluster.listener().declared_dead_by(from, lives);
     }
-    let has_changed = agreement::heard(cluster, from, hello.log);
-    membership::heard(cluster, from, hello.config.clone());
+    let has_changed = {
+        let mut state = cluster.state();
+        state.up.contains(&from) && {
+            state.shared.insert(from, hello.config.shared.clone());
+            state.membership.said.insert(from, hello.config.member.clone());
+            hello.log.is_some_and(|report| founding::heard(&mut state, from, report))
+        }
+    };
+    cluster.listener().membership_reported();
     if has_changed {
         agreement::peer_changed(cluster, from);
     }

@@ -1,28 +1,8 @@
 //! The requests that keep the agreed state consistent.
 
-use super::membership::Sets;
 use super::record::JobRecord;
-use super::votes::Vote;
 use crate::rpc::request;
 use serde::{Deserialize, Serialize};
-
-/// Asks the receiver to grant a number for a new job.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct GrantJobNumber {
-    pub(crate) job: u32,
-    /// The sender's memberships.
-    pub(crate) sets: Sets,
-}
-request!(GrantJobNumber => Grant);
-
-/// The reply to [`GrantJobNumber`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Grant {
-    /// Whether the number was unused, and is now reserved.
-    pub(crate) granted: bool,
-    /// The latest job number that the receiver knows.
-    pub(crate) max: u32,
-}
 
 /// Returns the receiver's record of a job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,25 +25,6 @@ pub(crate) struct UpdateJobs {
     pub(crate) records: Vec<JobRecord>,
 }
 request!(UpdateJobs => ());
-
-/// Asks for the receiver's vote on whether a run of a job is dead.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct GetVote {
-    pub(crate) job: u32,
-    /// Identifies the run.
-    pub(crate) restarts: u32,
-    pub(crate) home: u32,
-}
-request!(GetVote => Vote);
-
-/// Asks the receiver to accept the record of a job's next run, unless it has a rival one.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct AcceptRun {
-    pub(crate) record: JobRecord,
-    /// The sender's memberships.
-    pub(crate) sets: Sets,
-}
-request!(AcceptRun => ());
 
 /// Asks the receiver to confirm that a job's home has failed, and to restart the job. It acts on
 /// processes, so [`crate::job`] handles it.

@@ -1,6 +1,6 @@
 //! The state of the cluster as this node knows it, and the queries that most callers need.
 
-use super::membership::{Member, Membership};
+use super::membership::Membership;
 use super::nodes::cordons::Cordons;
 use super::nodes::guests::Refusal;
 use super::nodes::load::NodeInfo;
@@ -79,8 +79,7 @@ impl State {
     pub(super) fn new(config: &Config) -> Self {
         let peers = config.nodes.iter().map(|n| n.slot).filter(|slot| *slot != config.own);
         let down_since = peers.map(|slot| (slot, Instant::now())).collect();
-        let membership = Membership::new(config.own, Member::first(config.own, config.members()));
-        Self { own: config.own, down_since, membership, ..Self::default() }
+        Self { own: config.own, down_since, membership: Membership::new(config), ..Self::default() }
     }
 
     /// Records that a peer has connected. Returns false if it was connected already.

@@ -207,13 +207,6 @@ impl JobTable {
         Some((record, early))
     }
 
-    /// Grants a number for a new job. Each number is granted at most once.
-    pub(crate) fn grant(&mut self, job: u32) -> bool {
-        let is_next = self.is_ahead(job);
-        self.note_number(job);
-        is_next && !self.records.contains_key(&job)
-    }
-
     /// The next ordinary number that is not known to be in use.
     pub(crate) fn next_number(&self) -> u32 {
         let after = |job: u32| job % ORDINARY_COUNT + 1;
@@ -244,14 +237,9 @@ impl JobTable {
 
     /// Records that a number is in use.
     pub(crate) fn note_number(&mut self, job: u32) {
-        if self.is_ahead(job) {
+        if holon_cluster_state::is_ahead(job, self.last_number) {
             self.last_number = job;
         }
-    }
-
-    /// Whether an ordinary number follows the last one, by at most half of the wrapping range.
-    pub(crate) fn is_ahead(&self, job: u32) -> bool {
-        holon_cluster_state::is_ahead(job, self.last_number)
     }
 
     /// The jobs of a home that have not ended.
@@ -315,19 +303,6 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_small_and_never_given_twice() {
-        let mut table = JobTable::default();
-        assert!(table.grant(1) && table.grant(2));
-        assert!(!table.grant(2) && !table.grant(1), "given");
-        table.merge(record(7, 1));
-        assert!(!table.grant(7) && table.grant(8));
-        table.note_number(20);
-        assert!(!table.grant(20));
-        assert_eq!(table.last_number(), 20);
-        assert!(!table.grant(LONELY_FIRST), "not an ordinary one");
-    }
-
-    #[test]
     fn after_the_last_number_comes_the_first_that_is_free() {
         let mut table = JobTable::default();
         table.merge(record(1, 0));
@@ -339,10 +314,8 @@ mod tests {
             assert_eq!(table.last_number(), job);
         }
         assert_eq!(table.next_number(), 2, "job 1 still runs");
-        assert!(!table.grant(1), "who does not know that is told by the last number");
-        assert_eq!(table.last_number(), 1);
-        assert!(table.grant(2) && !table.grant(2));
-        assert!(!table.grant(ORDINARY_COUNT), "given before");
+        table.note_number(2);
+        table.note_number(ORDINARY_COUNT);
         assert_eq!(table.next_number(), 4);
     }
 
@@ -370,7 +343,7 @@ mod tests {
         table.merge(record(first, 2));
         assert_eq!(table.next_lonely_number(2), first + 1);
         assert_eq!(table.next_lonely_number(3), first + LONELY_PER_SLOT);
-        assert!(table.grant(1), "the others go on with small ones");
+        assert_eq!(table.next_number(), 1, "the others go on with small ones");
         table.merge(record(first + LONELY_PER_SLOT - 1, 2));
         assert_eq!(table.next_lonely_number(2), first + 1, "not the next slot's");
     }

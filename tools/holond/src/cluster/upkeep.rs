@@ -3,6 +3,7 @@
 use super::agreement::{self, founding, grants, is_open, propose, raft, read, status};
 use super::agreement::{unavailable, update_voters, watch};
 use super::failover::{lease, takeover};
+use super::membership::{persist, Stage};
 use super::table::store;
 use super::{peers, Cluster};
 use crossbeam_channel::select;
@@ -36,20 +37,29 @@ pub(super) fn spawn(
 pub(super) fn follow(cluster: &Arc<Cluster>) {
     let (changes, own) = (watch(cluster), cluster.node.own());
     let (mut known, mut adopted, mut had_slot) = (None, BTreeMap::new(), true);
-    let mut announced = cluster.state().membership.log.as_ref().map(|it| it.own);
+    let mut announced = cluster.state().membership.log.own;
     for () in [()].into_iter().chain(changes) {
         update_voters(cluster);
-        let Some(voters) = cluster.state().membership.log.clone() else { continue };
+        let (voters, stage) = {
+            let membership = &cluster.state().membership;
+            (membership.log.clone(), membership.stage)
+        };
         if known.as_ref() != Some(&voters) {
             cluster.listener().membership_reported();
-            founding::store_seal(cluster);
-            let has_slot = !cluster.state().membership.changes_hands(own);
+            if !voters.sets.is_empty() && matches!(stage, Stage::Upgraded | Stage::New) {
+                match persist::set_stage(cluster, Stage::Sealed) {
+                    Ok(()) => log::info!("this node has received the replicated log"),
+                    Err(error) => log::warn!("{error:#}"),
+                }
+            }
+            let has_slot =
+                stage == Stage::Upgraded || !cluster.state().membership.changes_hands(own);
             if !std::mem::replace(&mut had_slot, has_slot) && has_slot {
                 // The jobs of the slot's previous machine have no record here, but have not ended.
                 let since = store::whole_from_now(&cluster.node.state_dir);
                 cluster.state().jobs_whole_since = Some(since);
             }
-            if announced.replace(voters.own) != Some(voters.own) || !is_open(cluster) {
+            if std::mem::replace(&mut announced, voters.own) != voters.own || !is_open(cluster) {
                 peers::meet_all(cluster);
             }
             known = Some(voters);
@@ -94,9 +104,7 @@ pub(super) fn maintain(cluster: &Arc<Cluster>) {
 
 fn step(cluster: &Arc<Cluster>, has_changed: &mut bool) -> Result<(), ApiError> {
     update_voters(cluster);
-    if !cluster.uses_log() {
-        return founding::create_if_new(cluster);
-    }
+    founding::create_if_due(cluster)?;
     let is_leader = status(cluster).leader == Some(cluster.node.own());
     if !is_open(cluster) {
         return if is_leader { founding::import(cluster) } else { Ok(()) };

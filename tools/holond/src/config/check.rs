@@ -88,9 +88,7 @@ fn needs(new: &Config, read: Option<Config>, told: Option<Config>) -> String {
         text += &format!("changed: {}: run `systemctl restart holond`\n", restart.join(", "));
     }
     if read.members() != new.members() {
-        text +=
-            "the membership changes: until every running node uses this file, a quorum needs a \
-             majority of both the old and the new members\n";
+        text += "the membership changes: the voters follow when all running nodes use this file\n";
     }
     let (gone, renewed) = (missing(&read, new), renewed(&read, new));
     if gone * 2 >= read.nodes.len() {

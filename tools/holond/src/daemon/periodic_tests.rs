@@ -37,8 +37,6 @@ impl Fixture {
             (!is_stopped).then(|| answer(request)).ok_or(CallError::TimedOut)
         };
         assert!(cluster.fake_peers.set(Box::new(peers)).is_ok());
-        // A committed membership, which the exchanges do not change.
-        cluster.state().membership.ours.sets = [(1 << 20, cluster.node.config.members())].into();
         for slot in (0..nodes).filter(|slot| *slot != own) {
             let mut state = cluster.state();
             state.peer_up(slot);

@@ -2,6 +2,7 @@
 
 use super::{list, refused, Members};
 use crate::cluster::agreement;
+use crate::cluster::membership::persist;
 use crate::cluster::table::store::STATE_DIR;
 use crate::config::{self, joined, Config};
 use crate::lifecycle::teardown;
@@ -30,7 +31,11 @@ pub fn force_membership(lost: &[String]) -> Result<()> {
     let config = Config::load(Path::new(config::PATH))?;
     if !config.joined {
         ensure!(lost.is_empty(), "instead of --without, remove the nodes from {}", config::PATH);
-        return crate::force_membership();
+        let dir = Path::new(STATE_DIR);
+        persist::force(dir, config.members())?;
+        request_force(dir)?;
+        log::info!("the membership is now that of nodes.toml; run `systemctl start holond`");
+        return Ok(());
     }
     ensure!(!lost.is_empty(), "name the nodes that are permanently lost with --without");
     let kept = survivors(&config, lost)?;
@@ -70,8 +75,12 @@ fn store(kept: &[u32]) -> Result<()> {
     nodes.list.iter_mut().for_each(|it| it.leaving = false);
     nodes.version = nodes.version.saturating_add(FORCED_LEAD);
     // In this order, a crash leaves a quorum with which `node remove` can do the rest.
-    holon_raft::request_force(&dir.join(agreement::DIRECTORY)).context("cannot change the log")?;
+    request_force(dir)?;
     list::write(dir, &nodes)
+}
+
+fn request_force(dir: &Path) -> Result<()> {
+    holon_raft::request_force(&dir.join(agreement::DIRECTORY)).context("cannot change the log")
 }
 
 impl Members {

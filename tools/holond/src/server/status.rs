@@ -3,6 +3,7 @@
 mod services;
 
 use super::Api;
+use crate::cluster::agreement::FINISH;
 use crate::cluster::condition::GetCondition;
 use crate::cluster::nodes::cordons::CordonUpdate;
 use crate::cluster::nodes::load::GetLoad;
@@ -76,18 +77,11 @@ pub(crate) fn status(api: &Arc<Api>) -> Status {
         processes: count(processes.items.len()),
         module: module_row(api),
         alarms: alarms(api, &nodes, &encryption, &handshakes),
-        notes: notes(api),
+        notes: crate::cluster::service::notes(&api.cluster),
         encryption,
         other_configs: other_configs(api),
         nodes,
     }
-}
-
-fn notes(api: &Api) -> Vec<String> {
-    let finish = "all nodes are upgraded: run `clusterctl upgrade finish` to enable services and \
-                  volumes; after that, no node can go back to 0.1.0";
-    let finish = crate::cluster::agreement::awaits_finish(&api.cluster).then(|| finish.into());
-    finish.into_iter().chain(crate::cluster::service::notes(&api.cluster)).collect()
 }
 
 fn module_row(api: &Api) -> ModuleRow {
@@ -182,7 +176,7 @@ fn reported(api: &Api, nodes: &[NodeRow]) -> Vec<String> {
 /// Until these vote, the cluster survives fewer failures than its size suggests.
 fn replaced_nodes(api: &Api) -> Vec<String> {
     let (mut up, membership) = (api.cluster.all_up(), &api.cluster.state().membership);
-    up.retain(|slot| membership.log.as_ref().is_some_and(|log| membership.is_stranger(log, *slot)));
+    up.retain(|slot| membership.is_stranger(*slot));
     let names = up.into_iter().map(|slot| api.node.config.name(slot));
     names.map(|name| format!("{name} has a new disk, and cannot vote yet")).collect()
 }
@@ -203,6 +197,12 @@ fn is_compatible(one: &str, other: &str) -> bool {
 }
 
 fn no_quorum(api: &Api) -> String {
+    if api.cluster.state().membership.awaits_finish() {
+        return format!(
+            "no quorum: the upgrade from release 0.1.0 is not finished, so this node does not vote \
+             and runs no restartable jobs; {FINISH}"
+        );
+    }
     let up = api.cluster.all_up();
     if !api.node.config.is_majority(up.len()) {
         return "no quorum: half or more of the nodes are down, so jobs are not restarted. If they \
@@ -232,10 +232,10 @@ fn missing_voters(api: &Api, up: &[u32]) -> Vec<String> {
         true => config.name(slot),
         false => format!("the former node in slot {slot}"),
     };
-    let Some(log) = &membership.log else {
-        let file = config.members();
-        return membership.missing(up).iter().map(|one| name(one.0, file.contains(one))).collect();
-    };
+    let log = &membership.log;
+    if membership.has_no_log() {
+        return log.listed.iter().filter(|it| !up.contains(it)).map(|it| name(*it, true)).collect();
+    }
     let mut slots: holon_raft::Slots = log.sets.iter().flatten().copied().collect();
     slots.retain(|slot| !up.contains(slot) || !membership.has_vote(*slot));
     slots.iter().map(|it| name(*it, config.node(*it).is_some() && !up.contains(it))).collect()
@@ -261,6 +261,7 @@ fn complaint(api: &Api, slot: u32, handshakes: &[(u32, Handshake)]) -> Option<St
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::membership::{Membership, Stage};
 
     #[test]
     fn a_removed_node_that_is_still_connected_is_an_alarm() {
@@ -302,21 +303,22 @@ mod tests {
     fn a_new_node_has_no_vote() {
         let api = crate::daemon::tests::daemon().api.clone();
         api.cluster.state().up.insert(1);
-        assert!(api.cluster.has_quorum(), "of those that have not said it yet it is assumed");
-        api.cluster.state().membership.ours.sets.clear();
+        assert!(api.cluster.has_quorum());
+        api.cluster.state().membership = Membership::new(&api.node.config);
         assert!(!api.cluster.has_quorum());
         let why = no_quorum(&api);
         assert!(why.starts_with("no quorum without node3; if"), "{why}");
         api.cluster.state().up.insert(2);
         assert!(no_quorum(&api).ends_with("have not exchanged their membership yet"));
+        api.cluster.state().membership.stage = Stage::Upgraded;
+        assert!(no_quorum(&api).ends_with("run `clusterctl upgrade finish`"));
     }
 
     #[test]
     fn nobody_is_given_up_while_the_file_is_being_changed() {
         let api = crate::daemon::tests::daemon().api.clone();
         api.cluster.state().up.insert(1);
-        let before = [(0, "node1".into()), (4, "node5".into()), (5, "node6".into())].into();
-        api.cluster.state().membership.ours.sets.insert((1, before));
+        api.cluster.state().membership.log.sets.insert(0, [0, 4, 5].into());
         let why = no_quorum(&api);
         assert!(why.contains("slot 4, the former node in slot 5; if"), "{why}");
         api.cluster.state().shared.insert(1, [("slot 4".into(), "node5".into())].into());

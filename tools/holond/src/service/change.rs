@@ -4,7 +4,7 @@
 use super::control::{control, ControlService};
 use super::runs;
 use crate::cluster::agreement;
-use crate::cluster::failover::{siting, takeover};
+use crate::cluster::failover::{evidence, siting, takeover};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::service::check_paths;
@@ -169,7 +169,7 @@ pub(super) fn is_changeable(jobs: &Jobs, record: &JobRecord) -> bool {
 pub(super) fn is_homeless(jobs: &Jobs, seen: &JobRecord) -> bool {
     let is_gone = || {
         keeper(jobs, seen.home) != seen.home
-            && takeover::confirm_gone(&jobs.cluster, seen).is_some()
+            && evidence::confirm_gone(&jobs.cluster, seen).is_some()
     };
     seen.moving_to.is_none() && (seen.state == JobState::Fenced || is_gone())
 }

@@ -159,7 +159,7 @@ impl Nodes {
 #[test]
 fn a_node_that_missed_every_commit_restores_the_last_one() {
     let mut nodes = Nodes::new();
-    nodes.lost.lock().push((2, "AcceptRun"));
+    nodes.lost.lock().push((2, "AppendLog"));
     let mut bytes = memory(1, 2 * MIB);
     nodes.store(&bytes).expect("stored");
     bytes[MIB] ^= 1;
@@ -171,7 +171,7 @@ fn a_node_that_missed_every_commit_restores_the_last_one() {
 
 #[test]
 fn output_is_released_only_by_a_commit() {
-    for step in ["WriteReplica", "AcceptRun"] {
+    for step in ["WriteReplica", "AppendLog"] {
         let mut nodes = Nodes::new();
         nodes.store(b"1").expect("stored");
         nodes.lost.lock().extend([(1, step), (2, step)]);
@@ -236,7 +236,7 @@ fn a_later_checkpoint_of_a_tandem_job_shows_that_its_file_is_committed() {
     nodes.store(b"1").expect("stored");
     nodes.work.chain = None;
     // The majority then includes the replica.
-    nodes.lost.lock().push((2, "AcceptRun"));
+    nodes.lost.lock().push((2, "AppendLog"));
     for files in [2, 1] {
         nodes.store(b"2").expect("stored");
         assert_eq!(nodes.files_after_sweep(1), files);
@@ -249,7 +249,7 @@ fn the_last_output_waits_until_a_majority_knows_of_the_exit() {
     nodes.change_everywhere(|it| it.checkpoints.hold_output = true);
     nodes.cluster(0).state().jobs.change(JOB, |it| it.state = JobState::Finishing);
     assert!(nodes.job(0).runs_again(), "only its home has the end of its log");
-    nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
+    nodes.lost.lock().extend([(1, "AppendLog"), (2, "AppendLog")]);
     assert!(!held::release_rest(&nodes.all[0].jobs, JOB) && nodes.job(0).holds_output());
     nodes.lost.lock().pop();
     assert!(held::release_rest(&nodes.all[0].jobs, JOB) && !nodes.job(0).holds_output());
@@ -267,7 +267,7 @@ fn a_job_that_survives_its_command_is_restartable_until_a_majority_knows_of_its_
     assert_eq!(nodes.job(2).when_lost(), JobState::Fenced);
     assert!(!JobRecord { restarts: 1, ..nodes.job(2) }.runs_again(), "no node fences that run");
 
-    nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
+    nodes.lost.lock().extend([(1, "AppendLog"), (2, "AppendLog")]);
     end::finish_if_empty(&nodes.all[0].jobs, JOB);
     assert_eq!(nodes.job(0).state, JobState::Finishing);
     let pid = nodes.job(0).main_pid;
@@ -284,7 +284,7 @@ fn an_exit_is_reported_only_when_no_node_would_restart_the_job() {
     let nodes = Nodes::new();
     nodes.change_everywhere(|it| (it.state, it.files) = (JobState::Running, Location::Portable));
     let (jobs, config) = (&nodes.all[0].jobs, &nodes.all[0].node.config);
-    nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
+    nodes.lost.lock().extend([(1, "AppendLog"), (2, "AppendLog")]);
     end::main_ended(jobs, JOB, nodes.job(0).main_pid, 0);
     let row = nodes.job(0).row(config, 0);
     assert_eq!((&*row.state, row.status), ("running", None));
@@ -304,7 +304,7 @@ fn a_kill_is_reported_only_when_a_majority_knows_of_it() {
         let mut nodes = Nodes::new();
         nodes.store(b"1").expect("stored");
         nodes.change_everywhere(|it| it.state = state);
-        nodes.lost.lock().extend([(1, "AcceptRun"), (2, "AcceptRun")]);
+        nodes.lost.lock().extend([(1, "AppendLog"), (2, "AppendLog")]);
         end::killed(&nodes.all[0].jobs, JOB);
         assert!(nodes.job(0).is_unconfirmed() && nodes.files_after_sweep(0) == 1);
         nodes.lost.lock().pop();
@@ -350,14 +350,14 @@ fn a_job_whose_last_process_was_lost_does_not_end() {
 
 #[test]
 fn a_failure_at_any_step_leaves_the_previous_checkpoint() {
-    for step in ["WriteReplica", "AcceptRun"] {
+    for step in ["WriteReplica", "AppendLog"] {
         for is_new_file in [false, true] {
             let mut nodes = Nodes::new();
             nodes.store(&memory(1, MIB)).expect("stored");
             nodes.work.chain.take_if(|_| is_new_file);
             nodes.lost.lock().extend([(1, step), (2, step)]);
             nodes.store(&memory(2, MIB)).expect_err("it is not committed");
-            let files = if is_new_file && step == "AcceptRun" { 2 } else { 1 };
+            let files = if is_new_file && step == "AppendLog" { 2 } else { 1 };
             assert_eq!([0, 1].map(|slot| nodes.files_after_sweep(slot)), [files; 2]);
             assert!(nodes.recover(1).expect("intact") == memory(1, MIB), "{step}");
         }
@@ -502,7 +502,6 @@ fn a_job_that_has_arrived_is_not_restarted() {
     let arrived = JobRecord { home: 1, restarts: 1, moving_to: None, ..nodes.job(1) };
     nodes.change_everywhere(|it| it.state = JobState::Fenced);
     nodes.cluster(1).state().jobs.merge(arrived.clone());
-    nodes.lost.lock().push((1, "GetVote"));
     assert!(!nodes.close_move());
     assert_eq!(nodes.job(2), arrived);
 }

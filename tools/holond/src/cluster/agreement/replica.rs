@@ -1,7 +1,7 @@
 //! Connects [`holon_raft`] to the state machine, to the other daemons, and to the quorum queries.
 
-use super::{founding, raft, read, status, unavailable};
-use crate::cluster::membership::Voters;
+use super::{founding, raft, read, unavailable};
+use crate::cluster::membership::{persist, Voters};
 use crate::cluster::nodes::vitals::{self, Stall};
 use crate::cluster::Cluster;
 use crate::rpc::request;
@@ -78,7 +78,7 @@ impl Machine for Replica {
     }
 }
 
-struct Peers(Weak<Cluster>);
+pub(super) struct Peers(pub(super) Weak<Cluster>);
 
 impl Network for Peers {
     fn is_up(&self, slot: u32) -> bool {
@@ -94,7 +94,8 @@ impl Network for Peers {
 /// Loads the log at startup. This must precede all other writes of the cluster's state, which would
 /// make a new node look like an upgraded one.
 pub(crate) fn open(cluster: &Arc<Cluster>) -> anyhow::Result<()> {
-    founding::load_stage(cluster)?;
+    persist::load(cluster)?;
+    founding::drop_lone_log(cluster)?;
     let (node, dir) = (&cluster.node, cluster.node.state_dir.join(DIRECTORY));
     let second = node.time(Duration::from_secs(1));
     let options = Options { dir: dir.clone(), slot: node.own(), second };
@@ -103,23 +104,28 @@ pub(crate) fn open(cluster: &Arc<Cluster>) -> anyhow::Result<()> {
         .with_context(|| format!("cannot open {}", dir.display()))?;
     ensure!(cluster.agreement.log.set(log).is_ok(), "the log is open already");
     update_voters(cluster);
+    // The jobs of a node that is alone must not be fenced in the meantime. The upkeep repeats this,
+    // and reports its failure.
+    let _ = founding::create_if_due(cluster);
+    if cluster.state().membership.awaits_finish() {
+        log::warn!("this node has no replicated log: {}", founding::FINISH);
+    }
     Ok(())
 }
 
-/// Copies the log's voters to the membership. A node that has received any is thereby sealed.
+/// Copies the log's voters to the membership.
 pub(crate) fn update_voters(cluster: &Cluster) {
+    let Ok(log) = raft(cluster) else { return };
     // Held throughout, so that older voters never replace newer ones.
     let membership = &mut cluster.state().membership;
     // An announcement is withdrawn only after the change, so this order cannot miss a set.
     let next = read(cluster, |agreed| agreed.next_voters.clone());
-    let status = status(cluster);
-    match &membership.log {
-        None if status.voters.is_empty() => return,
-        // A member that was removed or replaced needs time to notice, and to fence its jobs.
-        Some(old) if !old.members.is_subset(&status.ids) => membership.since = Instant::now(),
-        _ => {}
+    let status = log.status();
+    // A member that was removed or replaced needs time to notice, and to fence its jobs.
+    if !membership.log.members.is_subset(&status.ids) {
+        membership.since = Instant::now();
     }
     let listed = cluster.node.config.nodes.iter().map(|node| node.slot).collect();
     membership.log =
-        Some(Voters { own: status.id, members: status.ids, sets: status.voters, next, listed });
+        Voters { own: status.id, members: status.ids, sets: status.voters, next, listed };
 }

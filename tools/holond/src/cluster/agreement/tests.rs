@@ -1,17 +1,20 @@
 //! Three daemons in one process, with real logs on disk.
 
 use super::*;
+use crate::cluster::failover::evidence;
 use crate::cluster::failover::takeover::{self, Unclaimed};
 use crate::cluster::peers;
 use crate::cluster::record::checkpoints::Stored;
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::number;
-use crate::cluster::{membership, upkeep, votes};
+use crate::cluster::upkeep;
 use crate::rpc::{CallError, Envelope};
 use holon_api::request::Restart;
+use holon_raft::Options;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Weak;
 
 const JOB: u32 = 7;
 
@@ -29,6 +32,10 @@ fn eventually(what: &str, is_done: impl Fn() -> bool) {
     }
 }
 
+fn awaits_finish(cluster: &Cluster) -> bool {
+    cluster.state().membership.awaits_finish()
+}
+
 impl Nodes {
     fn new() -> Self {
         let mut nodes = Self::default();
@@ -41,12 +48,18 @@ impl Nodes {
         self.running.lock()[&slot].clone()
     }
 
-    /// Starts a node on an empty disk, or on one that an earlier release has used.
+    /// Starts a node on an empty disk, or on one that release 0.1.0 has used.
     fn start(&mut self, from: u32, is_upgraded: bool) {
         let directory = tempfile::tempdir().expect("created");
         if is_upgraded {
-            std::fs::write(directory.path().join("job-max"), "0").expect("written");
+            let all = r#"[[0,"node1"],[1,"node2"],[2,"node3"]]"#;
+            let members = format!(r#"{{"file":{all},"ids":[],"sets":[[65536,{all}]]}}"#);
+            std::fs::write(directory.path().join("members.json"), members).expect("written");
         }
+        self.start_in(from, directory);
+    }
+
+    fn start_in(&mut self, from: u32, directory: tempfile::TempDir) {
         let new =
             crate::daemon::tests::daemon_storing_in(directory.path(), 3, from).cluster.clone();
         self.directories.push(directory);
@@ -60,7 +73,6 @@ impl Nodes {
         };
         assert!(new.fake_peers.set(Box::new(deliver)).is_ok());
         open(&new).expect("opened");
-        membership::begin(&new).expect("loaded");
         upkeep::spawn(&new, "follow", upkeep::follow).expect("started");
         upkeep::spawn(&new, "upkeep", upkeep::maintain).expect("started");
         let others = self.running.lock().clone();
@@ -126,11 +138,13 @@ fn an_upgraded_cluster_switches_on_request_and_keeps_its_decisions() {
     let mut nodes = Nodes::default();
     (0..2).for_each(|slot| nodes.start(slot, true));
     assert_eq!(found(&nodes.get(1)).expect_err("refused").why, "node3 is down");
-    assert!(!awaits_finish(&nodes.get(1)));
     nodes.start(2, false);
     eventually("the reminder", || (0..3).all(|slot| awaits_finish(&nodes.get(slot))));
     let job = nodes.add_job(JobState::Fenced);
-    assert_eq!(nodes.number(0), JOB + 1);
+    assert!(nodes.number(0) > holon_cluster_state::JOB_NUMBER_MAX, "it has no quorum");
+    assert!(nodes.get(0).others_may_decide(None), "nor a lease");
+    let hello = serde_json::to_value(peers::own_hello(&nodes.get(0), 1)).expect("JSON");
+    assert_eq!(hello["config"]["member"]["sets"], serde_json::json!([]), "nor a vote for 0.2.0");
     eventually("the exchanges", || nodes.get(1).state().membership.is_unanimous());
     assert_eq!(require(&nodes.get(0)).expect_err("no log").code, Code::Refused);
 
@@ -139,21 +153,51 @@ fn an_upgraded_cluster_switches_on_request_and_keeps_its_decisions() {
     found(&nodes.get(2)).expect("it can be repeated");
     assert!(!awaits_finish(&nodes.get(2)));
     assert!(grants::of(&nodes.get(2), &job).is_some());
-    assert!(nodes.number(2) > JOB + 1);
-    let sets = nodes.get(0).state().membership.ours.sets.clone();
-    votes::accept(&nodes.get(0), job, &sets).expect_err("the old protocol has ended");
+    assert_eq!(nodes.number(2), JOB + 1);
 }
 
 #[test]
-fn a_single_new_node_creates_its_log_when_it_needs_one() {
+fn a_node_that_has_left_its_members_out_needs_a_forced_membership() {
+    let directory = tempfile::tempdir().expect("created");
+    let sample = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/format-3/members.json");
+    std::fs::copy(sample, directory.path().join("members.json")).expect("copied");
+    let cluster = crate::daemon::tests::daemon_storing_in(directory.path(), 1, 0).cluster.clone();
+    open(&cluster).expect("opened");
+    assert!(found(&cluster).expect_err("refused").why.contains("former members are missing"));
+    persist::force(directory.path(), cluster.node.config.members()).expect("forced");
+    persist::load(&cluster).expect("loaded");
+    upkeep::spawn(&cluster, "upkeep", upkeep::maintain).expect("started");
+    found(&cluster).expect("created");
+}
+
+#[test]
+fn a_single_node_has_a_log_and_keeps_it_for_a_service() {
     let directory = tempfile::tempdir().expect("created");
     let cluster = crate::daemon::tests::daemon_storing_in(directory.path(), 1, 0).cluster.clone();
     open(&cluster).expect("opened");
-    membership::begin(&cluster).expect("loaded");
+    assert!(cluster.has_quorum() && !cluster.others_may_decide(None));
     upkeep::spawn(&cluster, "upkeep", upkeep::maintain).expect("started");
-    assert!(!cluster.uses_log() && !awaits_finish(&cluster));
-    require(&cluster).expect("created");
     assert_eq!(propose(&cluster, Entry::JobNumber(1)).expect("committed"), Outcome::JobNumber(1));
+    assert_eq!(cluster.state().membership.stage, Stage::Alone);
+    require(&cluster).expect("it exists");
+    assert_eq!(cluster.state().membership.stage, Stage::Sealed);
+}
+
+#[test]
+fn machines_that_were_tried_alone_become_a_cluster() {
+    let mut nodes = Nodes::default();
+    for slot in 0..3 {
+        let directory = tempfile::tempdir().expect("created");
+        let (dir, second) = (directory.path().join(DIRECTORY), Duration::from_secs(1));
+        let (options, peers) = (Options { dir, slot, second }, replica::Peers(Weak::new()));
+        let log = Log::open(options, Arc::<replica::Replica>::default(), Arc::new(peers));
+        let log = log.expect("opened");
+        log.initialize(&[log.status().id]).expect("created");
+        drop(log);
+        std::fs::write(directory.path().join("log-stage"), "alone\n").expect("written");
+        nodes.start_in(slot, directory);
+    }
+    nodes.await_voters();
 }
 
 #[test]
@@ -177,7 +221,7 @@ fn the_end_of_a_failed_claim_does_not_prove_the_end_of_the_granted_run() {
     nodes.running.lock().remove(&1).expect("running").state().up.clear();
     let failed = JobRecord { state: JobState::Fenced, revision: 9, ..takeover::next_run(&job, 2) };
     loser.state().jobs.merge(failed.clone());
-    let before = takeover::confirm_gone(&loser, &failed).expect("its own report");
+    let before = evidence::confirm_gone(&loser, &failed).expect("its own report");
     assert_eq!(takeover::claim(&loser, &takeover::next_run(&before, 2)), Err(Unclaimed::Contested));
 }
 
@@ -192,7 +236,7 @@ fn a_takeover_finds_the_last_checkpoint_in_the_log() {
     nodes.power_off(0);
     let stale = JobRecord { state: JobState::Fenced, revision: 9, ..job };
     next.state().jobs.merge(stale.clone());
-    let before = takeover::confirm_gone(&next, &stale).expect("fenced");
+    let before = evidence::confirm_gone(&next, &stale).expect("fenced");
     assert_eq!((before.checkpoints.number(), &*before.command), (4, "true"));
     takeover::claim(&next, &takeover::next_run(&before, 2)).expect("granted");
 }

@@ -34,7 +34,7 @@ fn is_unrivalled(cluster: &Cluster, seen: &JobRecord) -> bool {
 /// A node other than the home may have ended the job without knowing of its last checkpoint, for
 /// which the log refuses that record.
 fn catch_up(cluster: &Arc<Cluster>, seen: &JobRecord) {
-    if !seen.state.is_over() || !cluster.uses_log() || !cluster.has_quorum() {
+    if !seen.state.is_over() || !cluster.has_quorum() {
         return;
     }
     if let Some(granted) = grants::of(cluster, seen).and_then(|it| grants::adopt(cluster, &it)) {

@@ -2,7 +2,7 @@
 //! and for a lost job, which may never have been fenced.
 
 use super::lease::{self, eviction, Reach};
-use super::takeover::{self, Unclaimed};
+use super::takeover::Unclaimed;
 use crate::cluster::agreement::{self, grants};
 use crate::cluster::nodes::vitals;
 use crate::cluster::record::{JobRecord, JobState};
@@ -17,7 +17,8 @@ use std::sync::Arc;
 /// Exceeds the number of changes that the target of a move can have made to the record unnoticed.
 const REVISION_LEAD: u32 = 1 << 16;
 
-/// [`takeover::confirm_gone`] in a cluster that uses the log.
+/// Confirms that the run in this record is dead. Returns its latest record, whose checkpoint cannot
+/// precede the last committed one.
 pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option<JobRecord> {
     let JobRecord { job, home, .. } = *record;
     agreement::sync(cluster).inspect_err(|error| log::info!("job {job}: {error}")).ok()?;
@@ -117,11 +118,11 @@ fn has_stopped(
 /// node can be running it.
 pub(crate) fn close_move(cluster: &Arc<Cluster>, record: &JobRecord, to: u32) -> Option<()> {
     // The old home comes first, because it could otherwise still send the processes.
-    let mut closed = takeover::confirm_gone(cluster, record)?;
+    let mut closed = confirm_gone(cluster, record)?;
     let (job, restarts) = (record.job, record.restarts + 1);
     if !can_answer(cluster, to) {
         let arrived = JobRecord { home: to, restarts, ..closed.clone() };
-        closed.checkpoints = takeover::confirm_gone(cluster, &arrived)?.checkpoints;
+        closed.checkpoints = confirm_gone(cluster, &arrived)?.checkpoints;
     } else if let Some(later) =
         cluster.call(to, &AbandonArrival { job, restarts }, ACTION_TIME).ok()?
     {

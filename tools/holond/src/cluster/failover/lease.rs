@@ -5,7 +5,7 @@ pub(crate) mod eviction;
 
 use crate::cluster::nodes::unaware;
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::Cluster;
+use crate::cluster::{agreement, Cluster};
 use crate::kernel::lease::{Heard, Status};
 use crate::rpc::{request, QUERY_TIME};
 use holon_api::request::Restart;
@@ -101,13 +101,19 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
     handlers.add(cluster, |cluster, HasVoters { slots }, _| Ok(has_voters(cluster, &slots)));
 }
 
+/// The sets of voters from each of which this node needs its lease.
+fn voter_sets(cluster: &Cluster) -> Vec<VoterSet> {
+    agreement::update_voters(cluster);
+    cluster.state().membership.voter_sets()
+}
+
 /// Gives the current voters to the module. Returns `None` if it has no transport.
 pub(crate) fn refresh(cluster: &Cluster) -> Option<Status> {
     // Held during the call, so that earlier voters never replace later ones.
     static TURN: Mutex<()> = Mutex::new(());
     let device = cluster.node.device.as_ref()?;
     let _turn = TURN.lock();
-    let mut sets = cluster.voter_sets();
+    let mut sets = voter_sets(cluster);
     sets.sort_unstable();
     sets.dedup();
     let departed = mask(&cluster.state().left);
@@ -125,7 +131,7 @@ fn has_voters(cluster: &Cluster, slots: &BTreeSet<u32>) -> bool {
     let wanted = VoterSet::of(mask(slots));
     // A set from which a replaced machine is missing only makes the lease harder to hold.
     let covers = |set: &VoterSet| set.size == wanted.size && set.slots & !wanted.slots == 0;
-    cluster.voter_sets().iter().any(covers)
+    voter_sets(cluster).iter().any(covers)
         && (cluster.node.device.is_none() || refresh(cluster).is_some())
 }
 

@@ -8,7 +8,7 @@
 //! that it has stopped a job ([`JobState::Fenced`]) replaces this [`evidence`].
 //!
 //! The new home collects the evidence itself, and starts the command only when the log has granted
-//! it the run. A cluster that has no log yet holds [`votes`] instead.
+//! it the run.
 
 use super::lease::{self, Reach, FENCE_TIME};
 use super::{evidence, reconcile, siting};
@@ -18,7 +18,7 @@ use crate::cluster::nodes::{load, vitals};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ResumeJob, Resumption, TakeOver, UpdateJobs};
 use crate::cluster::state::State;
-use crate::cluster::{service, votes, Cluster};
+use crate::cluster::{service, Cluster};
 use crate::host::tasks;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use crossbeam_channel::{after, never, select};
@@ -139,12 +139,10 @@ pub(crate) fn due(cluster: &Cluster) -> Vec<JobRecord> {
         state.jobs.all().filter(is_stranded).cloned().collect()
     };
     records.retain(|it| !is_held(cluster, it) || grants::seems_revoked(cluster, it));
-    let fence = cluster.node.time(FENCE_TIME);
     records.retain(|record| match record.state {
         JobState::Fenced => true,
         _ if vitals::is_abandoned(&cluster.state(), record) => true,
-        _ if cluster.uses_log() => lease::seems_fenced(cluster, record.home, Reach::of(record)),
-        _ => cluster.home_down_for(record.home).is_some_and(|down| down >= fence),
+        _ => lease::seems_fenced(cluster, record.home, Reach::of(record)),
     });
     records
 }
@@ -155,7 +153,7 @@ fn is_held(cluster: &Cluster, record: &JobRecord) -> bool {
 
 fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
     if !record.runs_again() {
-        if let Some(record) = confirm_gone(cluster, record) {
+        if let Some(record) = evidence::confirm_gone(cluster, record) {
             give_up(cluster, record, "its home failed");
         }
     } else if let Some(to) = record.moving_to {
@@ -173,7 +171,7 @@ fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
 
 /// Ends a job whose record has outlived its grant.
 fn retire(cluster: &Arc<Cluster>, record: &JobRecord) {
-    let Some(mut record) = confirm_gone(cluster, record) else { return };
+    let Some(mut record) = evidence::confirm_gone(cluster, record) else { return };
     let (job, from) = (Some(record.job), Some(cluster.node.config.name(record.home)));
     (record.state, record.ending.unconfirmed_run) = (JobState::Ended, None);
     record.status = record.status.or(Some(holon_api::EXIT_NODE_LOST));
@@ -308,22 +306,10 @@ fn candidate(cluster: &Cluster, old_home: u32) -> Option<u32> {
     load::best(&candidates, 0).or(is_open.then_some(own))
 }
 
-/// Confirms that the run in this record is dead. Returns its latest record, whose checkpoint cannot
-/// precede the last committed one.
-pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option<JobRecord> {
-    match cluster.uses_log() {
-        true => evidence::confirm_gone(cluster, record),
-        false => votes::confirm_gone(cluster, record),
-    }
-}
-
 /// Has a majority store a change to the current run that no takeover may miss, such as the start of
 /// a move or a checkpoint. This node has the record already.
 pub(crate) fn is_accepted(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
-    match cluster.uses_log() {
-        true => grants::claim(cluster, grants::basis(cluster, record), record),
-        false => votes::is_accepted(cluster, record),
-    }
+    grants::claim(cluster, grants::basis(cluster, record), record)
 }
 
 /// Why this node may not start a run.
@@ -348,15 +334,11 @@ pub(crate) fn claim(cluster: &Arc<Cluster>, record: &JobRecord) -> Result<(), Un
     if before.is_some_and(|it| is_revoked(cluster, &it)) {
         return Err(Unclaimed::Revoked);
     }
-    let after = cluster.uses_log().then(|| evidence::predecessor(cluster, record)).transpose()?;
+    let after = evidence::predecessor(cluster, record)?;
     if !cluster.state().jobs.merge(record.clone()) {
         return Err(Unclaimed::Outdated);
     }
-    let is_granted = match after {
-        Some(after) => grants::claim(cluster, after, record),
-        None => votes::is_accepted(cluster, record),
-    };
-    is_granted.then_some(()).ok_or(Unclaimed::Unaccepted)
+    grants::claim(cluster, after, record).then_some(()).ok_or(Unclaimed::Unaccepted)
 }
 
 #[cfg(test)]

@@ -22,8 +22,9 @@ use std::time::Duration;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DownFor {
     pub(crate) slot: u32,
-    /// The sender's memberships. The receiver abstains if it knows of others.
-    pub(crate) sets: Sets,
+    /// Empty. Release 0.2.0 requires the field.
+    #[serde(default)]
+    sets: Sets,
 }
 request!(DownFor => Option<u64>);
 
@@ -57,16 +58,11 @@ fn lost_after(cluster: &Cluster) -> Duration {
 /// Holds the vote and applies its result. Returns false if it has to be repeated.
 fn decide(cluster: &Arc<Cluster>, slot: u32) -> bool {
     let time = lost_after(cluster);
-    let sets = cluster.state().membership.ours.sets.clone();
-    let request = DownFor { slot, sets: sets.clone() };
+    let request = DownFor { slot, sets: Sets::new() };
     let votes = cluster.call_each(&cluster.voters(), &request, QUERY_TIME);
     let votes = votes.iter().filter(|(_, reply)| has_missed(reply, time));
     let votes: Vec<u32> = votes.map(|(slot, _)| *slot).collect();
-    let is_decided = match cluster.uses_log() {
-        true => cluster.is_majority(&votes),
-        false => cluster.have_decided(&sets, &votes),
-    };
-    is_decided && cluster.listener().declare_dead(slot)
+    cluster.is_majority(&votes) && cluster.listener().declare_dead(slot)
 }
 
 /// Whether the voter has seen the node down for at least `time`.

@@ -1,22 +1,9 @@
 //! Quorum queries, based on the membership and on which nodes are connected.
 
-use super::Sets;
-use crate::cluster::{agreement, Cluster};
-use netproto::lease::VoterSet;
+use crate::cluster::Cluster;
 use std::time::Duration;
 
 impl Cluster {
-    /// Whether this node has switched to the replicated log.
-    pub(crate) fn uses_log(&self) -> bool {
-        self.state().membership.log.is_some()
-    }
-
-    /// The sets of voters from each of which this node needs its lease.
-    pub(crate) fn voter_sets(&self) -> Vec<VoterSet> {
-        agreement::update_voters(self);
-        self.state().membership.voter_sets()
-    }
-
     /// All nodes that are up and have a vote.
     pub(crate) fn voters(&self) -> Vec<u32> {
         let mut up = self.all_up();
@@ -28,15 +15,6 @@ impl Cluster {
     /// Whether these nodes are a quorum.
     pub(crate) fn is_majority(&self, slots: &[u32]) -> bool {
         self.state().membership.is_majority(slots)
-    }
-
-    /// Whether these voters are a quorum and the memberships are still those that the vote was held
-    /// under. That is never so once this node uses the log.
-    pub(crate) fn have_decided(&self, sets: &Sets, slots: &[u32]) -> bool {
-        let state = self.state();
-        state.membership.log.is_none()
-            && state.membership.ours.sets == *sets
-            && state.membership.is_majority(slots)
     }
 
     /// Whether the nodes that are up are a quorum.
@@ -78,11 +56,11 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use crate::cluster::requests::GetJob;
-    use crate::config::Members;
     use crate::host::users;
     use crate::job::lifecycle::start;
     use crate::rpc::ACTION_TIME;
     use holon_api::request::{Restart, RunSpec};
+    use holon_raft::NodeId;
 
     #[test]
     fn a_home_that_was_taken_out_or_replaced_is_down_when_its_machine_is() {
@@ -97,8 +75,7 @@ mod tests {
             is_down(7) && cluster.state().membership.since > before,
             "it has its time to notice"
         );
-        let old: Members = [(0, "node1".into()), (1, "other".into())].into();
-        cluster.state().membership.ours.sets.insert((1, old));
+        cluster.state().membership.log.members.extend([NodeId(1), NodeId(257)]);
         assert!(!is_down(1), "the machine that had the slot may run on");
     }
 
@@ -108,19 +85,8 @@ mod tests {
         cluster.state().up.insert(1);
         cluster.state().mark_synced(1);
         assert!(cluster.is_synced());
-        let old = [(0, "node1".into()), (4, "node5".into()), (5, "node6".into())].into();
-        cluster.state().membership.ours.sets.insert((0, old));
+        cluster.state().membership.log.sets.insert(0, [0, 4, 5].into());
         assert!(!cluster.is_synced());
-    }
-
-    #[test]
-    fn votes_that_were_asked_for_under_earlier_sets_do_not_count() {
-        let cluster = crate::daemon::tests::daemon().cluster.clone();
-        let sets = cluster.state().membership.ours.sets.clone();
-        assert!(cluster.have_decided(&sets, &[0, 1]) && !cluster.have_decided(&sets, &[0]));
-        let next = (1, cluster.node.config.members());
-        cluster.state().membership.ours.sets.insert(next);
-        assert!(cluster.is_majority(&[0, 1]) && !cluster.have_decided(&sets, &[0, 1]));
     }
 
     #[test]
@@ -130,7 +96,7 @@ mod tests {
         let whole_since =
             || cluster.call(0, &GetJob { job: 3 }, ACTION_TIME).expect("a reply").whole_since;
         assert!(whole_since().is_some());
-        cluster.state().membership.ours.sets.insert((1, [(0, "other".into())].into()));
+        cluster.state().membership.log.members.insert(NodeId(256));
         assert_eq!(whole_since(), None);
     }
 

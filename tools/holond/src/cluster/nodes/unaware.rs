@@ -83,7 +83,6 @@ fn save(cluster: &Cluster) {
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
-    use crate::cluster::votes;
     use crate::daemon::tests::{daemon_in, daemon_storing_in};
 
     #[test]
@@ -96,7 +95,7 @@ mod tests {
             load(&cluster);
             cluster
         };
-        let abstains = |it: &Cluster| [1, 2].map(|on| votes::vote(it, 7, 0, on).down_ms.is_none());
+        let abstains = |it: &Cluster| [1, 2].map(|on| has(it, on));
         assert_eq!(abstains(&start(None)), [false, false]);
         let drained = start(Some("fan"));
         let cordons = drained.state().cordons.updates();

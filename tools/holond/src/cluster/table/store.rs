@@ -1,16 +1,14 @@
-//! Stores the job table and the membership on disk, for the next start of the daemon.
+//! Stores the job table on disk, for the next start of the daemon.
 
-use crate::cluster::membership::Member;
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::host::time::now_rfc3339;
-use anyhow::Context;
 use holon_cluster_state::is_ahead;
 use holon_filetree::publish;
 use rustix::fs::{flock, renameat_with, FlockOperation, RenameFlags, CWD};
 use rustix::io::Errno;
 use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -18,7 +16,6 @@ use std::path::Path;
 pub(crate) const STATE_DIR: &str = "/var/lib/holon";
 pub(crate) const RECORDS: &str = "jobs.json";
 const NUMBER_MAX: &str = "job-max";
-const MEMBERS: &str = "members.json";
 /// The file with the time since which the table has all running jobs of this home.
 const WHOLE_SINCE: &str = "jobs-whole-since";
 /// By this much, and by its own size, the table can grow on a full disk.
@@ -139,30 +136,6 @@ pub(crate) fn has_records(dir: &Path) -> bool {
     dir.join(NUMBER_MAX).exists()
 }
 
-/// The stored membership, or `None` if there is no file. An unreadable file yields an empty state,
-/// so that the node learns the membership from its peers.
-pub(crate) fn read_members(dir: &Path) -> Option<Member> {
-    let member = match fs::read(dir.join(MEMBERS)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return None,
-        Err(error) => Err(error.to_string()),
-        Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
-    };
-    Some(member.unwrap_or_else(|error| {
-        log::error!(
-            "cannot read {MEMBERS}: {error}; this node cannot vote until it has learned the \
-             membership from the others"
-        );
-        Member::default()
-    }))
-}
-
-/// Stores the membership for the next daemon.
-pub(crate) fn write_members(dir: &Path, member: &Member) -> anyhow::Result<()> {
-    let json = serde_json::to_vec(member)?;
-    put(dir, MEMBERS, &json)
-        .with_context(|| format!("cannot write {}/{MEMBERS} (is the disk full?)", dir.display()))
-}
-
 /// Loads the job table and the last job number that the previous daemon stored.
 pub(crate) fn load(cluster: &Cluster) {
     let dir = &cluster.node.state_dir;
@@ -272,7 +245,7 @@ mod tests {
         assert_eq!(stored(Some(1), 1), "1");
         assert_eq!(stored(Some(2), 2), "1");
         assert_eq!(stored(Some(1), 2), "2", "its record was forgotten");
-        assert_eq!(stored(None, 3), "3", "it was granted to another node");
+        assert_eq!(stored(None, 3), "3", "a peer has reported it");
     }
 
     #[test]

@@ -7,6 +7,7 @@
 
 use super::{end, start};
 use crate::cluster::condition;
+use crate::cluster::failover::evidence;
 use crate::cluster::failover::takeover::{self, Unclaimed};
 use crate::cluster::listener::Superseded;
 use crate::cluster::record::files::Location;
@@ -104,7 +105,7 @@ pub(crate) fn confirm_loss(jobs: &Jobs, job: u32, run: u32) -> Result<JobRecord,
     if before.moving_to.is_some() {
         return Err(refuse("its home was moving, so it may still be running"));
     }
-    takeover::confirm_gone(&jobs.cluster, &before)
+    evidence::confirm_gone(&jobs.cluster, &before)
         .ok_or_else(|| refuse("a majority has not confirmed that its home is down"))
 }
 
