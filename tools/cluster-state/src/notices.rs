@@ -77,7 +77,7 @@ impl Ticket {
 
 impl Notices {
     /// Whether no entry has left a trace.
-    pub fn is_unused(&self) -> bool {
+    pub(crate) fn is_unused(&self) -> bool {
         self.revision == 0 && self.listeners.is_empty()
     }
 

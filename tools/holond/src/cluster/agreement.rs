@@ -10,6 +10,7 @@ pub(crate) mod grants;
 mod replica;
 #[cfg(test)]
 mod tests;
+pub(crate) mod upgrade;
 
 use super::membership::{persist, Stage};
 use super::Cluster;

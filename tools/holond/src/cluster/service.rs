@@ -13,7 +13,7 @@ pub(crate) use order::{check_order, is_held, named, waits_for};
 pub(crate) use paths::check_paths;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-pub(crate) use upgrade::{note_upgrade, older_node, require_upgraded};
+pub(crate) use upgrade::require_upgraded;
 
 /// After this many failures in a row, another node gets its turn.
 const TRIES_PER_NODE: u32 = 3;

@@ -41,7 +41,7 @@ impl Supervision {
     pub(crate) fn tick(self: &Arc<Self>) {
         health::tick(self);
         trial::tick(&self.jobs);
-        crate::cluster::service::note_upgrade(&self.jobs.cluster);
+        crate::cluster::agreement::upgrade::note(&self.jobs.cluster);
     }
 }
 

@@ -26,24 +26,11 @@ pub(super) struct Named {
     pub(super) volume: Volume,
 }
 
-/// The cluster version that has the log entries for stamps, growth and repair.
-const CARE_VERSION: u32 = 10;
-
-/// Fails unless every node can apply those entries. A stamp in the log shows that they all could.
+/// Fails unless every node can apply the log entries for stamps, growth and repair.
 pub(super) fn require_upgrade(cluster: &Cluster) -> Result<()> {
-    if agreement::read(cluster, |it| it.volumes.all().any(|(_, it)| !it.stamps.is_empty())) {
-        return Ok(());
-    }
-    let (config, versions) = (&cluster.node.config, cluster.state().versions.clone());
-    for slot in config.nodes.iter().map(|it| it.slot).filter(|slot| *slot != config.own) {
-        let version = versions.get(&slot).and_then(|it| it.parse::<u32>().ok());
-        ensure!(
-            version >= Some(CARE_VERSION),
-            "{} is not known to run this release; start it, or upgrade it",
-            config.name(slot)
-        );
-    }
-    Ok(())
+    let Some(slot) = agreement::upgrade::older_node(cluster) else { return Ok(()) };
+    let name = cluster.node.config.name(slot);
+    bail!("{name} is not known to run this release; start it, or upgrade it")
 }
 
 pub(super) fn all(cluster: &Cluster) -> Vec<Named> {

@@ -1,9 +1,9 @@
 //! Enters job records into the log as grants, and merges the log's grants into the job table.
 
-use super::{is_open, propose, read, sync, unavailable};
+use super::{is_open, propose, read, sync, unavailable, upgrade};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::{merge, store};
-use crate::cluster::{service, Cluster};
+use crate::cluster::Cluster;
 use holon_api::ApiError;
 use holon_cluster_state::{Claim, Entry, Grant, Outcome, Position, JOB_NUMBER_MAX};
 use std::sync::Arc;
@@ -113,7 +113,7 @@ fn needs_grant(cluster: &Cluster, record: &JobRecord) -> bool {
 /// Ties a claim to the grant that was `seen`, if all nodes can apply that.
 pub(super) fn renewal(cluster: &Cluster, seen: Position, entry: Entry) -> Entry {
     match entry {
-        Entry::Claim(claim) if service::older_node(cluster).is_none() => {
+        Entry::Claim(claim) if upgrade::older_node(cluster).is_none() => {
             Entry::Renew { seen, claim }
         }
         entry => entry,

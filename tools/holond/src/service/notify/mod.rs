@@ -13,8 +13,6 @@ use holon_cluster_state::{Entry, Outcome};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The first cluster version whose nodes can apply [`Entry::Notice`].
-const VERSION: u32 = 10;
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Starts the threads. A slow hook must not keep changes from being seen, so there are two.
@@ -37,18 +35,11 @@ fn propose(cluster: &Cluster, change: Change) -> Option<bool> {
     outcome.ok().map(|it| it == Outcome::Done)
 }
 
-/// Whether changes can be proposed. An earlier one proves that all nodes have been upgraded, even
-/// if this daemon has never met one of them.
+/// Whether changes can be proposed.
 fn is_ready(cluster: &Cluster) -> bool {
-    let is_upgraded = || {
-        let state = cluster.state();
-        let version = |slot| state.versions.get(&slot).and_then(|it| it.parse::<u32>().ok());
-        let mut peers = cluster.node.config.nodes.iter().filter(|it| it.slot != cluster.node.own());
-        peers.all(|it| version(it.slot) >= Some(VERSION))
-    };
     agreement::is_open(cluster)
         && cluster.has_quorum()
-        && (!read(cluster, Notices::is_unused) || is_upgraded())
+        && agreement::upgrade::older_node(cluster).is_none()
 }
 
 /// Enters the changes while this node leads the log. Unlike the coordinator of takeovers, the
