@@ -77,7 +77,7 @@ fn alarms(cluster: &Cluster) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::table::store;
+    use crate::cluster::table::store;
     use super::*;
 
     #[test]
