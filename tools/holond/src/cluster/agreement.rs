@@ -7,6 +7,7 @@
 pub(crate) mod fake;
 pub(super) mod founding;
 pub(crate) mod grants;
+pub(crate) mod number;
 mod replica;
 #[cfg(test)]
 mod tests;

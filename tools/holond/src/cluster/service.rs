@@ -3,7 +3,6 @@
 mod history;
 mod order;
 mod paths;
-mod upgrade;
 
 use super::record::{JobRecord, JobState};
 use super::Cluster;
@@ -13,7 +12,6 @@ pub(crate) use order::{check_order, is_held, named, waits_for};
 pub(crate) use paths::check_paths;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-pub(crate) use upgrade::require_upgraded;
 
 /// After this many failures in a row, another node gets its turn.
 const TRIES_PER_NODE: u32 = 3;

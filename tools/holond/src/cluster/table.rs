@@ -1,7 +1,6 @@
 //! The table of all jobs known to this node, and the state of job number allocation.
 
 pub(crate) mod merge;
-pub(crate) mod number;
 pub(crate) mod store;
 
 use super::record::{JobRecord, JobState};

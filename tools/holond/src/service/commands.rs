@@ -7,10 +7,11 @@ use super::control::ControlService;
 use super::{check_claims, check_relations, prepare};
 use crate::attach::requests::StartJob;
 use crate::attach::run::{home_named, not_started};
-use crate::cluster::agreement;
+use crate::cluster::agreement::{self, upgrade};
 use crate::cluster::failover::siting;
+use crate::cluster::nodes::load;
 use crate::cluster::record::JobRecord;
-use crate::cluster::service::require_upgraded;
+use crate::cluster::Cluster;
 use crate::host::users::Account;
 use crate::job::Jobs;
 use crate::rpc::ACTION_TIME;
@@ -161,4 +162,18 @@ fn create(
     let started = jobs.cluster.call(home, &StartJob { spec, account, session: 0 }, START_TIME);
     let job = started.map_err(|error| not_started(jobs, home, CANNOT_START, error))?.process.job;
     Waiter::new(jobs, connection, job).finish(&Updated::default())
+}
+
+/// Fails unless all nodes are known to have been upgraded, including those that are down.
+fn require_upgraded(cluster: &Arc<Cluster>, what: &str) -> Result<(), ApiError> {
+    if upgrade::older_node(cluster).is_some() {
+        load::refresh_loads(cluster);
+    }
+    let Some(slot) = upgrade::older_node(cluster) else { return Ok(()) };
+    let name = cluster.node.config.name(slot);
+    let why = format!("{name} runs an older release, or has not reported its release");
+    Err(ApiError::new(Code::Refused, what, why).fix(format!(
+        "upgrade {name} and start its holond, or remove it from the cluster; until then, use \
+         `clusterctl run -f` and `clusterctl job kill`"
+    )))
 }

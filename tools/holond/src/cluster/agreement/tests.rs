@@ -7,7 +7,6 @@ use crate::cluster::peers;
 use crate::cluster::record::checkpoints::Stored;
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::table::number;
 use crate::cluster::upkeep;
 use crate::rpc::{CallError, Envelope};
 use holon_api::request::Restart;
@@ -104,7 +103,7 @@ impl Nodes {
     }
 
     fn number(&self, slot: u32) -> u32 {
-        number::next(&self.get(slot), Instant::now() + number::TIME).expect("a number")
+        number::next(&self.get(slot), Instant::now() + number::TIME)
     }
 
     /// Gives all nodes the record of a restartable job in slot 0.

@@ -1,6 +1,7 @@
 //! Starts a job on its home.
 
 use super::{end, login, logout, periodic, quota, rivals};
+use crate::cluster::agreement::number;
 use crate::cluster::nodes::load;
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::checkpoints::Checkpoints;
@@ -8,7 +9,7 @@ use crate::cluster::record::files::Location;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::service::Service;
-use crate::cluster::table::{number, store};
+use crate::cluster::table::store;
 use crate::host::tasks;
 use crate::host::time::now_rfc3339;
 use crate::host::users::Account;
@@ -116,7 +117,7 @@ pub(crate) fn with_new_record<T>(
         let new = JobRecord { carried: carried.clone(), ..record(jobs, 0, &spec, account) };
         check_quota(jobs, &new)?;
     }
-    let mut record = numbered(jobs, &spec, account)?;
+    let mut record = numbered(jobs, &spec, account);
     let job = record.job;
     if !carried.is_empty() {
         record = jobs.cluster.state().jobs.change(job, |it| it.carried = carried).unwrap_or(record);
@@ -228,13 +229,13 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
 }
 
 /// Creates the record of a new job, with an unused job number.
-fn numbered(jobs: &Arc<Jobs>, spec: &RunSpec, account: &Account) -> Result<JobRecord, ApiError> {
+fn numbered(jobs: &Arc<Jobs>, spec: &RunSpec, account: &Account) -> JobRecord {
     let end = Instant::now() + jobs.node.time(number::TIME);
     loop {
-        let job = number::next(&jobs.cluster, end)?;
+        let job = number::next(&jobs.cluster, end);
         let record = record(jobs, job, spec, account);
         if jobs.cluster.state().jobs.merge(record.clone()) {
-            return Ok(record);
+            return record;
         }
     }
 }

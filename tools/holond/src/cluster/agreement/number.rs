@@ -1,7 +1,6 @@
 //! Allocates cluster-wide unique job numbers.
 
 use crate::cluster::{agreement, Cluster};
-use holon_api::ApiError;
 use holon_cluster_state::{Entry, Outcome};
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Allocates a number from the log, or one from this node's own range if there is no quorum.
-pub(crate) fn next(cluster: &Cluster, end: Instant) -> Result<u32, ApiError> {
+pub(crate) fn next(cluster: &Cluster, end: Instant) -> u32 {
     let settled = Instant::now() + cluster.node.time(SETTLE_TIME);
     while !cluster.has_quorum() && are_settling(cluster) && Instant::now() < settled {
         std::thread::sleep(PAUSE);
@@ -25,7 +24,7 @@ pub(crate) fn next(cluster: &Cluster, end: Instant) -> Result<u32, ApiError> {
         }
         cluster.state().numbering_failed = job.is_none();
     }
-    Ok(job.unwrap_or_else(|| cluster.state().jobs.next_lonely_number(cluster.node.own())))
+    job.unwrap_or_else(|| cluster.state().jobs.next_lonely_number(cluster.node.own()))
 }
 
 /// Draws numbers from the log's counter until one is free.
