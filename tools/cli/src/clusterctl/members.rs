@@ -74,7 +74,8 @@ pub enum TokenCommand {
 pub enum UpgradeCommand {
     /// Switch a cluster that was upgraded from 0.1.0 to the replicated log (root only)
     ///
-    /// All nodes must be up and upgraded. They cannot go back to 0.1.0 afterwards.
+    /// All nodes must be up, with release 0.2.0 or later. They cannot go back to 0.1.0 afterwards.
+    /// Until then, a node with this release does not vote and runs no restartable jobs.
     Finish,
 }
 
