@@ -6,7 +6,6 @@ mod limits;
 pub(crate) mod processes;
 mod rights;
 mod saved;
-mod software;
 #[cfg(test)]
 mod tests;
 

@@ -7,7 +7,6 @@ mod appended;
 mod baseline;
 mod memory;
 mod room;
-mod software;
 
 use super::restore::draft;
 use super::sections::{self, Clocks, Nfs, Processes};
@@ -21,6 +20,7 @@ use crate::job::lifecycle::{end, lost_memory};
 use crate::job::logs::held_log;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
+use crate::job_files::libraries::save as software;
 use crate::job_files::links::SharedNames;
 use crate::job_files::{carry, kernel_state, ordinary, stubs, Audience, Progress};
 use crate::kernel::save::{Frozen, PacketMark, Saving};
@@ -221,7 +221,7 @@ impl Attempt<'_> {
             return Ok(());
         }
         (self.progress)("saving its files".into());
-        self.memo.software.warm_up(self.it, &self.job);
+        self.memo.software.warm_up(&self.it.files, &self.job);
         let Self { it, job, writer, memo, options, progress } = self;
         carry::save::ahead(&it.files, job, writer, &mut memo.files, options.audience, *progress)?;
         kernel_state::stored::save_ahead(job, writer)?;
@@ -260,7 +260,7 @@ impl Attempt<'_> {
         let files = carry::save::frozen(&it.files, job, writer, memo, audience, self.progress)?;
         names.check()?;
         let state_bytes = kernel_state::stored::save(job, writer, audience)?;
-        let software = self.memo.software.used(it, job)?;
+        let software = self.memo.software.used(&it.files, job)?;
         Ok(Noted { job: describe(it, job), clocks, software, files, state_bytes, log })
     }
 
@@ -334,7 +334,7 @@ impl Attempt<'_> {
         let processes = Processes { manifests, freeze_image, memory, clocks: noted.clocks };
         let files = noted.files.store(writer)?;
         writer.section(sections::PROCESSES, &processes)?;
-        writer.section(sections::SYSTEM_FILES, &software)?;
+        writer.section(software::SYSTEM_FILES, &software)?;
         writer.section(sections::JOB, &noted.job)?;
         // The checkpoint would preserve the damage, and replace one that predates it.
         ensure!(

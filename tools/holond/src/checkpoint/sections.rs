@@ -11,8 +11,6 @@ use serde::{Deserialize, Serialize};
 pub(crate) const JOB: &str = "job";
 /// Has the [`Processes`].
 pub(crate) const PROCESSES: &str = "processes";
-/// Has a list of [`SystemFile`].
-pub(crate) const SYSTEM_FILES: &str = "system-files";
 /// Has a `terminal::State`, and exists only if the job has a terminal.
 pub(crate) const TERMINAL: &str = "terminal";
 
@@ -68,22 +66,4 @@ pub(crate) struct Clocks {
     pub(crate) monotonic_ns: i64,
     pub(crate) boottime_ns: i64,
     pub(crate) realtime_ns: i64,
-}
-
-/// A program, library or other file of the node's installation that the job has open or mapped.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct SystemFile {
-    /// The path, inode number and birth time as the images have them. The module looks for a copy
-    /// at their `ckpt::object::fs::copy_path`.
-    pub(crate) path: Arg,
-    pub(crate) inode: u64,
-    pub(crate) born_ns: u64,
-    /// The permission bits.
-    pub(crate) mode: u32,
-    pub(crate) uid: u32,
-    pub(crate) gid: u32,
-    /// The XXH3-128 of its content, high half first.
-    pub(crate) hash: [u64; 2],
-    /// `None` if no copy may stand for it, so that the job must find the same content at `path`.
-    pub(crate) content: Option<Content>,
 }

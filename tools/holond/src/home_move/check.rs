@@ -6,7 +6,7 @@ use crate::cluster::record::files::Location;
 use crate::job::checks;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
-use crate::job_files::{displace, kernel_state, libraries, software};
+use crate::job_files::{disk_node, kernel_state, libraries, software};
 use crate::transfer::check::{add_plan, of_job, of_processes};
 use crate::transfer::{ports, terminal};
 
@@ -60,7 +60,7 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
             &OfferHome { record, nfs, files: Vec::new(), ports: Vec::new() },
             &[],
         )?;
-        return displace::check(&it.files, job, to);
+        return disk_node::check(&it.files, job, to);
     }
     let is_ordinary = record.files != Location::Portable;
     if (is_ordinary || !record.carried.is_empty()) && !can_carry(it, to) {
@@ -71,7 +71,7 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
     let files = libraries::required(&it.files, job)?;
     it.files.ask_target(to, &OfferHome { record, nfs, files, ports: ports::of_job(job)? }, &[])?;
     if is_ordinary {
-        displace::check(&it.files, job, to)?;
+        disk_node::check(&it.files, job, to)?;
     }
     // A returning job gets the software that it would have had if it had stayed.
     match job.record.files_at(to).is_portable() {

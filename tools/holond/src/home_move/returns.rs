@@ -6,8 +6,9 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store::STATE_DIR;
 use crate::cluster::Cluster;
 use crate::host::tasks;
-use crate::job_files::displace::temporary::{self, numbered, Store};
-use crate::job_files::displace::{disk, placeholders};
+use crate::job_files::disk_node::disk;
+use crate::job_files::disk_node::temporary::{self, numbered, Store};
+use crate::job_files::libraries::store;
 use crate::rpc::{request, QUERY_TIME};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
@@ -199,7 +200,7 @@ fn sweep(it: &HomeMoves) {
             }
         }
     };
-    remove_unless(&dir.join(placeholders::DIR), &|number, job| job.job == number && is_here(job));
+    remove_unless(&dir.join(store::DIR), &|number, job| job.job == number && is_here(job));
     remove_unless(&dir.join(disk::MOUNTS_DIR), &|number, job| job.job == number && has_left(job));
     remove_unless(&dir.join(temporary::DIR), &|uid, job| job.account.uid == uid && has_left(job));
     remove_unless(Path::new(disk::REPLACED_DIR), &|number, job| {

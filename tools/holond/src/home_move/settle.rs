@@ -14,7 +14,7 @@ use crate::job::inits;
 use crate::job::lifecycle::{end, failure};
 use crate::job::stdio::session::SessionOutput;
 use crate::job_files::carry::moving;
-use crate::job_files::displace::{self, Uptime};
+use crate::job_files::disk_node::{self, Uptime};
 use crate::kernel::relocation::Relocation;
 use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::rows::EventRow;
@@ -113,7 +113,7 @@ fn hand_over(it: &HomeMoves, record: &JobRecord, to: u32, freeze_us: u64) -> Set
         known.unwrap_or_else(|| Departure::now(record, freeze_us));
     // Until the move is confirmed, the job ends if this node fails, and so cannot miss a write.
     if record.uses_home_disk() && it.cluster.is_up(to) {
-        if let Err(error) = displace::persist(&it.files, record, at) {
+        if let Err(error) = disk_node::persist(&it.files, record, at) {
             log::warn!("job {job} has moved to {name}, but its files are not safe yet: {error:#}");
             return Settled::Undecided;
         }

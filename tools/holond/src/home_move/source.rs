@@ -16,7 +16,7 @@ use crate::job_files::candidate::Candidate;
 use crate::job_files::carry::moving;
 use crate::job_files::copy::send::Sender;
 use crate::job_files::libraries::Provider;
-use crate::job_files::{displace, etc, kernel_state, stubs};
+use crate::job_files::{disk_node, etc, kernel_state, stubs};
 use crate::kernel::blockers::Refusal;
 use crate::migrate::tree;
 use crate::rpc;
@@ -175,7 +175,7 @@ impl Attempt<'_> {
             sender.send_ahead(software.provide()?)?;
         } else {
             sender.send_log()?;
-            displace::provide_files(&it.files, job, to)?;
+            disk_node::provide_files(&it.files, job, to)?;
         }
         let mut carried = moving::Departure::begin(&it.files, job, (&record, to), &report)?;
         kernel_state::transfer::send(&it.files, job, to, &mut sender)?;
@@ -370,7 +370,7 @@ impl Attempt<'_> {
             return stubs::send(&self.it.files, self.job, self.to, sender.has_sent_nameless());
         }
         sender.send_log()?;
-        displace::provide_files(&self.it.files, self.job, self.to)?
+        disk_node::provide_files(&self.it.files, self.job, self.to)?
             .then_some(())
             .ok_or_else(changed)
     }

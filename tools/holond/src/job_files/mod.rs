@@ -7,7 +7,7 @@ pub(crate) mod candidate;
 pub(crate) mod carry;
 pub(crate) mod copy;
 pub(crate) mod digest;
-pub(crate) mod displace;
+pub(crate) mod disk_node;
 pub(crate) mod etc;
 pub(crate) mod kernel_state;
 pub(crate) mod libraries;
@@ -68,7 +68,7 @@ impl JobFiles {
             sweeping: Default::default(),
         });
         carry::register(&handle);
-        displace::register(&handle);
+        disk_node::register(&handle);
         kernel_state::transfer::register(&handle);
         libraries::register(&handle);
         ordinary::writers::register(&handle);

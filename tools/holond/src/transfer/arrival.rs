@@ -7,7 +7,7 @@ use crate::init::carried::CarriedMount;
 use crate::init::portable::below;
 use crate::init::proto::{Arrival, Portable};
 use crate::job::lifecycle::end;
-use crate::job_files::displace::placeholders::create_root;
+use crate::job_files::libraries::store::create_root;
 use anyhow::{Context, Result};
 use ckpt::object::fs::COPIES_DIR;
 use holon_api::{ApiError, Code};

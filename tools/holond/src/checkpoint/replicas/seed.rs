@@ -6,9 +6,10 @@
 
 use super::commit;
 use super::state::Chain;
-use crate::checkpoint::sections::{Processes, SystemFile, PROCESSES, SYSTEM_FILES};
+use crate::checkpoint::sections::{Processes, PROCESSES};
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
+use crate::job_files::libraries::save::{SystemFile, SYSTEM_FILES};
 use crate::job_files::{carry, kernel_state};
 use anyhow::Result;
 use holon_checkpoint_file::{Reader, Writer};

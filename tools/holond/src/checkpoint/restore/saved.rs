@@ -1,7 +1,6 @@
 //! Reads all sections of a checkpoint, and checks them before anything is changed.
 
 use super::processes::Processes;
-use super::software::Software;
 use super::{device, refused, rights};
 use crate::checkpoint::sections;
 use crate::checkpoint::Checkpoints;
@@ -12,6 +11,7 @@ use crate::host::users::Account;
 use crate::job::address;
 use crate::job_files::carry::restore::Files;
 use crate::job_files::digest::{path_of, Cache};
+use crate::job_files::libraries::restore::Software;
 use crate::job_files::stubs::Continuity;
 use crate::job_files::{kernel_state, Audience};
 use crate::transfer::terminal;

@@ -13,7 +13,7 @@ use crate::job_files::copy::listing::{Item, Listing};
 use crate::job_files::copy::mirror::{Mirror, Need};
 use crate::job_files::copy::walk::Tree;
 use crate::job_files::digest::path_of;
-use crate::job_files::displace;
+use crate::job_files::disk_node;
 use crate::job_files::JobFiles;
 use crate::rpc::request;
 use anyhow::{bail, ensure, Context, Result};
@@ -255,7 +255,7 @@ fn own_target(
                 bail!(why);
             }
             if record.disk_node().is_some() {
-                displace::require_disk(it, record)?;
+                disk_node::require_disk(it, record)?;
             }
             return Ok(Target::Original(Original::open(it, record, index, false)?.into()));
         }

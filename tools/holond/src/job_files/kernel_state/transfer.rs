@@ -7,7 +7,7 @@ use crate::job_files::blocked::{refusal, Blocked};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::copy::send::Sender;
 use crate::job_files::JobFiles;
-use crate::job_files::{arriving, displace};
+use crate::job_files::{arriving, disk_node};
 use crate::rpc::request;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -81,7 +81,7 @@ pub(crate) fn register(handle: &Arc<JobFiles>) {
 }
 
 fn create(it: &JobFiles, request: &CreateUnnamed) -> Result<Vec<Option<u64>>> {
-    let (record, _) = displace::arriving(it, request.job)?;
+    let (record, _) = disk_node::arriving(it, request.job)?;
     let init = it.jobs.inits.get(request.job).context("the job's init has exited")?;
     let place = Place::new(init.pid, &record.account)?;
     let copies = arriving::copies(it, request.job)?;

@@ -4,10 +4,16 @@
 //! has other versions of some programs and libraries, so it gets copies of the job's. Their paths
 //! lead to the new versions, as they would after an upgrade on a single machine.
 
+pub(crate) mod identity;
+pub(crate) mod restore;
+pub(crate) mod save;
+pub(crate) mod store;
+pub(crate) mod survey;
+
 use super::blocked::{refusal, Blocked, Cause};
 use super::candidate::{open_regular, pin, Candidate};
 use super::digest::FileDigest;
-use super::displace::{self, UsedFile};
+use super::disk_node;
 use super::JobFiles;
 use crate::init::portable::{CONFIGURATION, SYSTEM};
 use crate::rpc::request;
@@ -20,6 +26,7 @@ use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use survey::UsedFile;
 
 /// Where a portable job has files that come from its home, besides [`SYSTEM`].
 const OTHER_DIRS: [&str; 5] = [COPIES_DIR, RETURNED_COPIES_DIR, "/etc", "/run", "/var/lib"];
@@ -164,7 +171,7 @@ impl<'a> Provider<'a> {
                     _ => file.copy_at(&self.job.record, self.to),
                 };
                 if provided == Provided::EmptyCopy {
-                    displace::send_content(self.it, (job, self.to), &opened, pinned)?;
+                    disk_node::send_content(self.it, (job, self.to), &opened, pinned)?;
                 }
                 self.provided.insert(file.clone(), opened);
             }
@@ -187,14 +194,14 @@ pub(crate) fn register(handle: &Arc<JobFiles>) {
 }
 
 fn provide(it: &JobFiles, job: u32, file: &UsedFile) -> Result<Provided> {
-    let copy = file.copy_at(&displace::arriving(it, job)?.0, it.node.own());
+    let copy = file.copy_at(&disk_node::arriving(it, job)?.0, it.node.own());
     let digest = file.digest().context("it has no content")?;
-    let place = displace::placeholders::place(it, job, copy.path())?;
+    let place = store::place(it, job, copy.path())?;
     // The module prefers a copy, so one from an earlier request has to be brought up to date.
     if !place.exists() && it.digests.compare(Path::new("/"), &[digest]).is_ok() {
         return Ok(Provided::Own);
     }
-    displace::placeholders::create(&place, &copy)?;
-    let is_complete = displace::placeholders::fill(&place, &copy, &it.digests)?;
+    store::create(&place, &copy)?;
+    let is_complete = store::fill(&place, &copy, &it.digests)?;
     Ok(if is_complete { Provided::Copy } else { Provided::EmptyCopy })
 }

@@ -4,13 +4,14 @@
 //! while the job runs, and again in the freeze, when there is usually nothing left to do.
 
 use super::disk::{self, Disk};
-use super::identity::Identity;
-use super::survey::{self, UsedFile};
-use super::{placeholders, temporary};
+use super::temporary;
 use crate::cluster::record::JobRecord;
 use crate::job_files::blocked::{refusal, Blocked, Cause};
 use crate::job_files::candidate::{open_regular, Candidate};
 use crate::job_files::digest::path_of;
+use crate::job_files::libraries::identity::Identity;
+use crate::job_files::libraries::store;
+use crate::job_files::libraries::survey::{self, UsedFile};
 use crate::job_files::JobFiles;
 use crate::rpc::request;
 use anyhow::{Context, Result};
@@ -130,10 +131,10 @@ pub(crate) fn send_content(
 
 /// The job's descriptors and mappings follow the rename, so its image will have the new path.
 fn update(it: &JobFiles, job: u32, file: &UsedFile, path: &Path, identity: Identity) -> Result<()> {
-    let place = placeholders::place(it, job, path)?;
+    let place = store::place(it, job, path)?;
     if path != file.path() {
         place.parent().map(fs::create_dir_all).transpose()?;
-        fs::rename(placeholders::place(it, job, file.path())?, &place)?;
+        fs::rename(store::place(it, job, file.path())?, &place)?;
     }
     identity.mark(&place)
 }
@@ -178,10 +179,10 @@ fn provide(it: &JobFiles, job: u32, files: &[UsedFile]) -> Result<Vec<(usize, Ne
 }
 
 fn provide_placeholder(it: &JobFiles, job: u32, file: &UsedFile) -> Result<Option<Needed>> {
-    let place = placeholders::place(it, job, file.path())?;
-    placeholders::create(&place, file)?;
+    let place = store::place(it, job, file.path())?;
+    store::create(&place, file)?;
     file.identity.mark(&place)?;
-    Ok((!placeholders::fill(&place, file, &it.digests)?).then_some(Needed::Content))
+    Ok((!store::fill(&place, file, &it.digests)?).then_some(Needed::Content))
 }
 
 fn provide_original(
@@ -194,8 +195,8 @@ fn provide_original(
         Some((path, identity)) if !is_overwritten(it, &path, file)? => (path, identity),
         _ => {
             let place = disk::place_of_replaced(job, file)?;
-            placeholders::create(&place, file)?;
-            if !placeholders::fill(&place, file, &it.digests)? {
+            store::create(&place, file)?;
+            if !store::fill(&place, file, &it.digests)? {
                 return Ok(Some(Needed::Content));
             }
             // From now on the copy is recognized by its identity, even after a power failure.
@@ -222,8 +223,8 @@ fn write(it: &JobFiles, request: &WriteContent, bytes: &[u8]) -> Result<()> {
     let WriteContent { job, file, offset } = request;
     let place = match arriving(it, *job)? {
         (record, true) if record.is_displaced() => disk::place_of_replaced(*job, file)?,
-        _ => placeholders::place(it, *job, file.path())?,
+        _ => store::place(it, *job, file.path())?,
     };
-    placeholders::check_space(&place, bytes.len() as u64)?;
+    store::check_space(&place, bytes.len() as u64)?;
     Ok(OpenOptions::new().write(true).open(place)?.write_all_at(bytes, *offset)?)
 }

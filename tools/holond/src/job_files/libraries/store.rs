@@ -4,12 +4,12 @@
 //! They are on disk, so that the copies of mapped files can be evicted like the originals. All
 //! directories belong to root, so a user cannot redirect a path that the daemon writes to.
 
-use super::disk::replaced_dir;
 use super::survey::{is_software, UsedFile, ACL_ATTRIBUTE};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::init::portable::below;
 use crate::job_files::candidate::open_regular;
 use crate::job_files::digest::Cache;
+use crate::job_files::disk_node::disk::replaced_dir;
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Context, Result};
 use ckpt::object::fs::COPIES_DIR;

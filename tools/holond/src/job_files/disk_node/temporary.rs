@@ -7,12 +7,12 @@
 mod listing;
 mod restore;
 
-use super::identity::Identity;
-use super::placeholders::check_space;
 use crate::cluster::table::store;
 use crate::host::text;
 use crate::host::users::Account;
 use crate::job_files::digest::path_of;
+use crate::job_files::libraries::identity::Identity;
+use crate::job_files::libraries::store::check_space;
 use crate::job_files::JobFiles;
 use anyhow::{anyhow, bail, ensure, Context, Result};
 use holon_api::arg::Arg;
@@ -42,7 +42,7 @@ const TAR_SECONDS: u64 = 600;
 pub(crate) const SAVE_TIME: Duration = Duration::from_secs(3 * TAR_SECONDS);
 
 /// Whether a file is kept for a user. `None` if it is not in a temporary directory.
-pub(super) fn is_saved(path: &Path, uid: u32) -> Option<bool> {
+pub(crate) fn is_saved(path: &Path, uid: u32) -> Option<bool> {
     let top = TOPS.iter().map(Path::new).find(|top| path.starts_with(top))?;
     let entries = path.ancestors().take_while(|it| *it != top);
     let entries: Vec<_> =

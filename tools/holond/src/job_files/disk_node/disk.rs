@@ -1,11 +1,11 @@
 //! The part of the disk node: makes a job's files durable when it leaves, and finds them again.
 
-use super::identity::Identity;
-use super::survey::UsedFile;
 use super::temporary::{Originals, Store, Uptime};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::table::store;
 use crate::host::{mounts, text};
+use crate::job_files::libraries::identity::Identity;
+use crate::job_files::libraries::survey::UsedFile;
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Context, Result};
 use procfs::process::MountInfo;
@@ -134,7 +134,7 @@ impl Disk {
     }
 }
 
-pub(super) fn replaced_dir(job: u32) -> PathBuf {
+pub(crate) fn replaced_dir(job: u32) -> PathBuf {
     Path::new(REPLACED_DIR).join(job.to_string())
 }
 

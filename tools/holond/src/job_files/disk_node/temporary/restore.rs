@@ -6,7 +6,7 @@
 use super::{read_index, run, Index, Originals, Store};
 use crate::job_files::candidate::link_to;
 use crate::job_files::digest::path_of;
-use crate::job_files::displace::identity::Identity;
+use crate::job_files::libraries::identity::Identity;
 use anyhow::{bail, Context, Result};
 use holon_api::arg::Arg;
 use nix::errno::Errno;

@@ -1,16 +1,17 @@
 //! Saves the system files that a job has open or mapped, so that it can be restored after they have
 //! been upgraded.
 
-use crate::checkpoint::sections::SystemFile;
-use crate::checkpoint::Checkpoints;
+use super::survey::UsedFile;
 use crate::host::rights;
 use crate::host::users::Account;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::{open_regular, Candidate};
-use crate::job_files::displace::UsedFile;
 use crate::job_files::libraries;
+use crate::job_files::JobFiles;
 use anyhow::{ensure, Context, Result};
+use holon_api::arg::Arg;
 use holon_checkpoint_file::{Content, Writer};
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Read;
@@ -18,13 +19,34 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use xxhash_rust::xxh3::Xxh3;
 
+/// The section that has a list of [`SystemFile`].
+pub(crate) const SYSTEM_FILES: &str = "system-files";
 const BUFFER_LEN: u64 = 256 << 10;
+
+/// A program, library or other file of the node's installation that the job has open or mapped.
+/// This is a stored format, and is untrusted in an exported checkpoint.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct SystemFile {
+    /// The path, inode number and birth time as the images have them. The module looks for a copy
+    /// at their `ckpt::object::fs::copy_path`.
+    pub(crate) path: Arg,
+    pub(crate) inode: u64,
+    pub(crate) born_ns: u64,
+    /// The permission bits.
+    pub(crate) mode: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    /// The XXH3-128 of its content, high half first.
+    pub(crate) hash: [u64; 2],
+    /// `None` if no copy may stand for it, so that the job must find the same content at `path`.
+    pub(crate) content: Option<Content>,
+}
 
 /// The path, device, inode number, size and ctime of a file.
 type Version = (PathBuf, [u64; 3], [i64; 2]);
 
 /// The files of a frozen job.
-pub(super) struct Used(Vec<(Version, Entry)>);
+pub(crate) struct Used(Vec<(Version, Entry)>);
 
 enum Entry {
     Unchanged(SystemFile),
@@ -34,7 +56,7 @@ enum Entry {
 
 /// What the checkpoint file already has.
 #[derive(Default)]
-pub(super) struct Memo {
+pub(crate) struct Memo {
     by_hash: HashMap<[u64; 2], Content>,
     /// The files of the previous checkpoint.
     previous: HashMap<Version, SystemFile>,
@@ -42,14 +64,14 @@ pub(super) struct Memo {
 
 impl Memo {
     /// Before a first checkpoint, hashes the files, so that the freeze finds the digests cached.
-    pub(super) fn warm_up(&self, it: &Checkpoints, job: &Candidate) {
+    pub(crate) fn warm_up(&self, it: &JobFiles, job: &Candidate) {
         if self.by_hash.is_empty() {
             // The freeze reports the errors that last.
-            drop(libraries::list(&it.files, job));
+            drop(libraries::list(it, job));
         }
     }
 
-    pub(super) fn used(&mut self, it: &Checkpoints, job: &Candidate) -> Result<Used, Blocked> {
+    pub(crate) fn used(&mut self, it: &JobFiles, job: &Candidate) -> Result<Used, Blocked> {
         let (mut previous, mut all) = (std::mem::take(&mut self.previous), Vec::new());
         for (path, pinned) in libraries::find(job)? {
             let data = pinned.metadata().map_err(|error| Blocked::new(Cause::Job, error))?;
@@ -57,7 +79,7 @@ impl Memo {
                 (path, [data.dev(), data.ino(), data.len()], [data.ctime(), data.ctime_nsec()]);
             let entry = match previous.remove(&version) {
                 Some(stored) => Entry::Unchanged(stored),
-                None => Entry::New(libraries::describe(&it.files, &version.0, &pinned)?, pinned),
+                None => Entry::New(libraries::describe(it, &version.0, &pinned)?, pinned),
             };
             all.push((version, entry));
         }
@@ -65,7 +87,7 @@ impl Memo {
     }
 
     /// `user` is the one who gets the checkpoint, if it is exported.
-    pub(super) fn store(
+    pub(crate) fn store(
         &mut self,
         Used(files): Used,
         user: Option<&Account>,

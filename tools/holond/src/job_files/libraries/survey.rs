@@ -1,13 +1,13 @@
 //! Lists the files of its disk node that a job has open or mapped.
 
-use super::disk::{replaced_dir, REPLACED_DIR};
 use super::identity::Identity;
-use super::temporary;
 use crate::cluster::record::JobRecord;
 use crate::init::portable::{below, SYSTEM};
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::{link_to, open_regular, pin, Candidate};
 use crate::job_files::digest::{path_of, FileDigest};
+use crate::job_files::disk_node::disk::{replaced_dir, REPLACED_DIR};
+use crate::job_files::disk_node::temporary;
 use crate::job_files::libraries::{is_deleted, is_replaced};
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Context, Result};
@@ -21,7 +21,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-pub(super) const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
+pub(crate) const ACL_ATTRIBUTE: &str = "system.posix_acl_access";
 /// The most content that one job takes along. A user can map a sparse file of any size.
 const CONTENT_LEN_MAX: u64 = 4 << 30;
 
@@ -30,18 +30,18 @@ const CONTENT_LEN_MAX: u64 = 4 << 30;
 pub(crate) struct UsedFile {
     pub(crate) path: Arg,
     /// The file on the disk node.
-    pub(super) identity: Identity,
+    pub(crate) identity: Identity,
     /// Its type and permissions.
-    pub(super) mode: u32,
-    pub(super) owner: (u32, u32),
-    pub(super) acl: Option<Vec<u8>>,
+    pub(crate) mode: u32,
+    pub(crate) owner: (u32, u32),
+    pub(crate) acl: Option<Vec<u8>>,
     /// The length and hash of its content, if the job takes that along.
-    pub(super) content: Option<(u64, [u64; 2])>,
+    pub(crate) content: Option<(u64, [u64; 2])>,
     /// Whether the job has it open for writing.
-    pub(super) is_written: bool,
+    pub(crate) is_written: bool,
     /// Whether it is the program of one of the job's processes.
     #[serde(default)]
-    pub(super) is_executed: bool,
+    pub(crate) is_executed: bool,
 }
 
 impl UsedFile {
@@ -92,7 +92,7 @@ impl UsedFile {
     }
 
     /// Whether the job can return to its copy if the file is gone. Writes to that would be lost.
-    pub(super) fn is_replaceable(&self) -> bool {
+    pub(crate) fn is_replaceable(&self) -> bool {
         self.content.is_some() && !self.is_written
     }
 
@@ -102,7 +102,7 @@ impl UsedFile {
 }
 
 /// Whether an upgrade may replace the file at this path, or has done so.
-pub(super) fn is_software(path: &Path) -> bool {
+pub(crate) fn is_software(path: &Path) -> bool {
     SYSTEM.iter().chain(&["/etc", REPLACED_DIR, COPIES_DIR]).any(|top| path.starts_with(top))
 }
 

@@ -1,13 +1,13 @@
 //! The programs and libraries of a checkpoint. The job gets the saved version of each one that
 //! differs on this node, as in a move of its home.
 
-use crate::checkpoint::sections::{SystemFile, SYSTEM_FILES};
+use super::save::{SystemFile, SYSTEM_FILES};
+use super::store::check_space;
 use crate::host::rights::as_user;
 use crate::host::users::Account;
 use crate::init::portable::below;
 use crate::init::sandbox;
 use crate::job_files::digest::{path_of, Cache};
-use crate::job_files::displace::placeholders::check_space;
 use crate::job_files::Audience;
 use anyhow::{ensure, Context, Result};
 use ckpt::limits::{PAGE_LEN, PATH_LEN_MAX};
@@ -32,14 +32,14 @@ struct Missing {
 }
 
 /// The validated section [`SYSTEM_FILES`].
-pub(super) struct Software {
+pub(crate) struct Software {
     missing: Vec<Missing>,
     /// Root must not own what a user has supplied.
     owner: (u32, u32),
 }
 
 impl Software {
-    pub(super) fn read(
+    pub(crate) fn read(
         reader: &Reader,
         digests: &Cache,
         account: &Account,
@@ -65,13 +65,13 @@ impl Software {
     }
 
     /// Checks that the copies fit on the disk that has `directory`.
-    pub(super) fn check_space(&self, directory: &Path) -> Result<()> {
+    pub(crate) fn check_space(&self, directory: &Path) -> Result<()> {
         let len = |it: &Missing| it.content.len() + PAGE_LEN * it.path.iter().count() as u64;
         check_space(directory, self.missing.iter().map(len).fold(0, u64::saturating_add))
     }
 
     /// Writes the copies into the empty directory that the job sees as [`COPIES_DIR`].
-    pub(super) fn install(&self, reader: &Reader, copies: &Path) -> Result<()> {
+    pub(crate) fn install(&self, reader: &Reader, copies: &Path) -> Result<()> {
         // Their owner may reach them only through the job's read-only mount.
         let private = copies.parent().context("the directory for copies has no parent")?;
         fs::set_permissions(private, Permissions::from_mode(0o700))?;

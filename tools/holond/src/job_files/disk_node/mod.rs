@@ -6,13 +6,9 @@
 //! requests for both directions. See `docs/internals/drains.md`.
 
 pub(crate) mod disk;
-mod identity;
 pub(crate) mod placeholders;
-mod survey;
 pub(crate) mod temporary;
-mod transfer;
 
 pub(crate) use disk::{persist, require_disk};
-pub(crate) use survey::UsedFile;
+pub(crate) use placeholders::{arriving, check, provide_files, register, send_content};
 pub(crate) use temporary::Uptime;
-pub(crate) use transfer::{arriving, check, provide_files, register, send_content};

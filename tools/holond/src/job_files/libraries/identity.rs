@@ -13,7 +13,7 @@ use zerocopy::{FromBytes, IntoBytes};
 
 /// An inode number and a birth time. The device number can change at a boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Identity(pub(super) [u64; 2]);
+pub(crate) struct Identity(pub(crate) [u64; 2]);
 
 impl Identity {
     pub(crate) fn of(data: &Metadata) -> Self {
@@ -22,7 +22,7 @@ impl Identity {
     }
 
     /// Where the module looks for a copy of the file that has this identity and this path.
-    pub(super) fn copy_path(self, path: &Path) -> PathBuf {
+    pub(crate) fn copy_path(self, path: &Path) -> PathBuf {
         let Self([number, born_ns]) = self;
         let copy = copy_path(path.as_os_str().as_bytes(), Inode { number, born_ns });
         OsString::from_vec(copy.expect("the daemon does not survive a failed allocation")).into()
@@ -34,13 +34,13 @@ impl Identity {
     }
 
     /// That of the file which a placeholder represents.
-    pub(super) fn behind(placeholder: &Path) -> Option<Self> {
+    pub(crate) fn behind(placeholder: &Path) -> Option<Self> {
         let value = xattr::get_deref(placeholder, IDENTITY_ATTRIBUTE).ok()??;
         FromBytes::read_from_bytes(&value).ok().map(Self)
     }
 
     /// Has the module take a placeholder for this file.
-    pub(super) fn mark(self, placeholder: &Path) -> Result<()> {
+    pub(crate) fn mark(self, placeholder: &Path) -> Result<()> {
         let mode = fs::metadata(placeholder)?.mode();
         // A needless change of the ctime would invalidate the cached digest.
         if mode & libc::S_ISVTX == 0 || Self::behind(placeholder) != Some(self) {
