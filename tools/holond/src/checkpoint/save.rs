@@ -21,7 +21,6 @@ use crate::job::logs::held_log;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::libraries::save as software;
-use crate::job_files::links::SharedNames;
 use crate::job_files::{carry, kernel_state, ordinary, stubs, Audience, Progress};
 use crate::kernel::save::{Frozen, PacketMark, Saving};
 use crate::transfer::check::{self, PAUSE};
@@ -245,7 +244,7 @@ impl Attempt<'_> {
         let (it, clocks) = (self.it, clocks_of(&self.job).map_err(failed)?);
         self.check_frozen(root, frozen)?;
         self.job.freeze_links()?;
-        let names = SharedNames::of(&self.job)?;
+        let names = self.job.shared_names()?;
         if self.options.audience == Audience::Cluster {
             ordinary::writers::mark_checkpoint(&it.files, &self.job)?;
         }

@@ -20,9 +20,8 @@ pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked>
         let why = "it belongs to another cluster, to which it returns when this node is cordoned";
         return Err(Blocked::new(Cause::Job, why));
     }
-    candidate.copies_state &= !is_older(it, to);
     of_processes(&it.transfers, &candidate, requester)?;
-    if candidate.copies_state {
+    if candidate.record.copies_files() {
         kernel_state::transfer::check(&candidate)?;
     }
     add_plan(&it.transfers, &mut candidate)?;
@@ -54,23 +53,10 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
     };
     problem.map_or(Ok(()), |why| Err(Blocked::new(Cause::Target, why)))?;
     let (record, nfs) = (job.record.clone(), job.nfs.clone());
-    if !record.copies_files() {
-        it.files.ask_target(
-            to,
-            &OfferHome { record, nfs, files: Vec::new(), ports: Vec::new() },
-            &[],
-        )?;
-        return disk_node::check(&it.files, job, to);
-    }
-    let is_ordinary = record.files != Location::Portable;
-    if (is_ordinary || !record.carried.is_empty()) && !can_carry(it, to) {
-        let why = format!("{name} runs an older release, which cannot take the job's files");
-        return Err(Blocked::new(Cause::Target, why).fix(format!("upgrade Holon on {name}")));
-    }
     terminal::inner::check_nodes(&it.transfers, job, |slot| slot == to)?;
     let files = libraries::required(&it.files, job)?;
     it.files.ask_target(to, &OfferHome { record, nfs, files, ports: ports::of_job(job)? }, &[])?;
-    if is_ordinary {
+    if job.record.files != Location::Portable {
         disk_node::check(&it.files, job, to)?;
     }
     // A returning job gets the software that it would have had if it had stayed.
@@ -78,16 +64,4 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
         true => software::check(&it.files, to),
         false => Ok(()),
     }
-}
-
-/// A node that is no target at all is refused later, with the better reason.
-fn is_older(it: &HomeMoves, slot: u32) -> bool {
-    let is_target = it.cluster.state().targets().any(|(target, _)| target == slot);
-    is_target && !can_carry(it, slot)
-}
-
-fn can_carry(it: &HomeMoves, slot: u32) -> bool {
-    const FIRST_VERSION: u32 = 9;
-    let info = it.cluster.state().targets().find(|(target, _)| *target == slot);
-    info.and_then(|(_, info)| info.version.parse().ok()).is_some_and(|it: u32| it >= FIRST_VERSION)
 }

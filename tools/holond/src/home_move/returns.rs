@@ -10,6 +10,7 @@ use crate::job_files::disk_node::disk;
 use crate::job_files::disk_node::temporary::{self, numbered, Store};
 use crate::job_files::libraries::store;
 use crate::rpc::{request, QUERY_TIME};
+use ckpt::object::fs::RETURNED_COPIES_DIR;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use parking_lot::Mutex;
@@ -203,7 +204,7 @@ fn sweep(it: &HomeMoves) {
     remove_unless(&dir.join(store::DIR), &|number, job| job.job == number && is_here(job));
     remove_unless(&dir.join(disk::MOUNTS_DIR), &|number, job| job.job == number && has_left(job));
     remove_unless(&dir.join(temporary::DIR), &|uid, job| job.account.uid == uid && has_left(job));
-    remove_unless(Path::new(disk::REPLACED_DIR), &|number, job| {
+    remove_unless(Path::new(RETURNED_COPIES_DIR), &|number, job| {
         job.job == number && (is_here(job) || has_left(job))
     });
 }

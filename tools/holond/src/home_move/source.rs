@@ -15,6 +15,7 @@ use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::carry::moving;
 use crate::job_files::copy::send::Sender;
+use crate::job_files::digest::FileDigest;
 use crate::job_files::libraries::Provider;
 use crate::job_files::{disk_node, etc, kernel_state, stubs};
 use crate::kernel::blockers::Refusal;
@@ -171,12 +172,7 @@ impl Attempt<'_> {
         let etc = if record.files_at(to).is_portable() { etc::Version::of(job)? } else { None };
         let is_etc_sent = etc.map(|version| it.files.etc.is_sent(to, version)).unwrap_or_default();
         self.prepare(&record, etc, &is_etc_sent, &mut sender)?;
-        if record.copies_files() {
-            sender.send_ahead(software.provide()?)?;
-        } else {
-            sender.send_log()?;
-            disk_node::provide_files(&it.files, job, to)?;
-        }
+        sender.send_ahead(self.provide_used(&mut software)?)?;
         let mut carried = moving::Departure::begin(&it.files, job, (&record, to), &report)?;
         kernel_state::transfer::send(&it.files, job, to, &mut sender)?;
         // This keeps most of the writing out of the downtime.
@@ -358,21 +354,27 @@ impl Attempt<'_> {
         }
         terminal::send(&self.it.transfers, record.job, self.to)?;
         self.job.write_back();
-        if record.copies_files() {
-            self.job.freeze_links()?;
-            carried.finish()?;
-            sender.finish(software.provide()?)?;
-            kernel_state::transfer::send(&self.it.files, self.job, self.to, sender)?;
-            // The numbers of its files can be compared only once the volumes are mounted.
-            if handover::applies_to(record) {
-                return Ok(());
-            }
-            return stubs::send(&self.it.files, self.job, self.to, sender.has_sent_nameless());
+        self.job.freeze_links()?;
+        carried.finish()?;
+        sender.finish(self.provide_used(software)?)?;
+        kernel_state::transfer::send(&self.it.files, self.job, self.to, sender)?;
+        // The numbers of a service's files can be compared only once its volumes are mounted. A
+        // displaced job needs neither those nor stubs, because all of its lookups wait.
+        if handover::applies_to(record) || !record.copies_files() {
+            return Ok(());
         }
-        sender.send_log()?;
-        disk_node::provide_files(&self.it.files, self.job, self.to)?
-            .then_some(())
-            .ok_or_else(changed)
+        stubs::send(&self.it.files, self.job, self.to, sender.has_sent_nameless())
+    }
+
+    /// Has the target provide the files that the job uses and does not carry. Returns those whose
+    /// content it has to compare.
+    fn provide_used(&self, software: &mut Provider<'_>) -> Result<Vec<FileDigest>, Blocked> {
+        if self.job.record.copies_files() {
+            return software.provide();
+        }
+        let has_all = disk_node::provide_files(&self.it.files, self.job, self.to)?;
+        let is_frozen = self.job.frozen_links.get().is_some();
+        (has_all || !is_frozen).then(Vec::new).ok_or_else(changed)
     }
 }
 

@@ -1,8 +1,7 @@
 //! A job that is about to be moved or saved, and the files that its processes use.
 
 use super::blocked::{Blocked, Cause};
-use super::links;
-use super::ordinary::objects::bound_sockets;
+use super::links::{self, SharedNames};
 use super::ordinary::plan::Plan;
 use crate::cluster::record::JobRecord;
 use crate::host::cgroup;
@@ -27,8 +26,6 @@ pub(crate) struct Candidate {
     pub(crate) plan: Option<Plan>,
     /// The result of [`Self::links`], once it is frozen for the last time.
     pub(crate) frozen_links: OnceLock<Vec<PathBuf>>,
-    /// Whether it takes its locks, shared memory and the like along; see [`state`].
-    pub(crate) copies_state: bool,
     /// The result of [`ports::used_elsewhere`], if its home is to move.
     pub(crate) remote_sockets: HashSet<u64>,
     /// The result of [`writers::written_elsewhere`], if it has a plan.
@@ -45,7 +42,7 @@ impl Candidate {
 
     /// What the module is told about a move of its home.
     pub(crate) fn cause(&self) -> u32 {
-        relocation::cause(self.copies_state, self.record.reset_connections)
+        relocation::cause(self.record.copies_files(), self.record.reset_connections)
     }
 
     /// The links in `/proc` to the files and directories that the job's processes use.
@@ -53,17 +50,21 @@ impl Candidate {
         if let Some(links) = self.frozen_links.get() {
             return Ok(links.clone());
         }
-        let pids = cgroup::processes(self.init.instance)
-            .map_err(|error| Blocked::new(Cause::Job, error))?;
-        Ok(links::of_processes(pids.into_iter().filter(|pid| *pid != self.init.pid)))
+        self.pids().map(links::of_processes)
     }
 
-    /// The paths of the files that it has open or mapped, or to which it has bound a socket.
-    pub(super) fn used_paths(&self) -> Result<Vec<PathBuf>, Blocked> {
-        let pids = cgroup::processes(self.init.instance)
+    /// The host PIDs of its processes on this node, without the init.
+    pub(super) fn pids(&self) -> Result<impl Iterator<Item = i32> + '_, Blocked> {
+        let all = cgroup::processes(self.init.instance)
             .map_err(|error| Blocked::new(Cause::Job, error))?;
-        let bound = pids.into_iter().filter(|pid| *pid != self.init.pid).flat_map(bound_sockets);
-        Ok(self.links()?.iter().flat_map(fs::read_link).chain(bound).collect())
+        Ok(all.into_iter().filter(|pid| *pid != self.init.pid))
+    }
+
+    pub(crate) fn shared_names(&self) -> Result<SharedNames, Blocked> {
+        let originals = self.record.carried.iter().filter(|it| it.copy_on.is_none());
+        let planned = self.plan.iter().flat_map(|it| &it.directories).map(PathBuf::as_path);
+        let tops: Vec<&Path> = originals.map(|it| it.path()).chain(planned).collect();
+        Ok(SharedNames::below(&tops, if tops.is_empty() { Vec::new() } else { self.links()? }))
     }
 
     /// Lists the links for the last time. The job stays frozen for as long as they are used.

@@ -1,9 +1,11 @@
 //! Lists the links in `/proc` to the files and directories that processes use.
 
 use super::blocked::{Blocked, Cause};
-use super::candidate::Candidate;
+use ckpt::object::fs::{may_be_copied, DELETED_SUFFIX};
+use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
 use std::collections::HashSet;
-use std::fs;
+use std::fs::{self, File, Metadata};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// The links of a frozen job that lead into originals, and their targets.
@@ -14,14 +16,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct SharedNames(Vec<(PathBuf, PathBuf)>);
 
 impl SharedNames {
-    pub(crate) fn of(job: &Candidate) -> Result<Self, Blocked> {
-        let originals = job.record.carried.iter().filter(|it| it.copy_on.is_none());
-        let planned = job.plan.iter().flat_map(|it| &it.directories).map(PathBuf::as_path);
-        let tops: Vec<&Path> = originals.map(|it| it.path()).chain(planned).collect();
-        Ok(Self::below(&tops, if tops.is_empty() { Vec::new() } else { job.links()? }))
-    }
-
-    fn below(tops: &[&Path], links: Vec<PathBuf>) -> Self {
+    pub(super) fn below(tops: &[&Path], links: Vec<PathBuf>) -> Self {
         let all = links.into_iter().filter_map(|it| fs::read_link(&it).ok().map(|path| (it, path)));
         Self(all.filter(|(_, path)| tops.iter().any(|top| path.starts_with(top))).collect())
     }
@@ -35,6 +30,21 @@ impl SharedNames {
         let why = format!("it uses {}, which another program has moved or removed", path.display());
         Err(Blocked::new(Cause::Change, why).fix("try again"))
     }
+}
+
+/// Whether the path of an open file, as `/proc` shows it, is that of a deleted file.
+pub(super) fn is_deleted(path: &Path) -> bool {
+    path.as_os_str().as_encoded_bytes().ends_with(DELETED_SUFFIX)
+}
+
+/// Whether the file has been deleted, and the module expects a copy of it. Other deleted files are
+/// either shared memory, which is in the image, or prevent the move.
+pub(crate) fn is_replaced(path: &Path, file: &File) -> bool {
+    let is_packaged =
+        |it: Metadata| it.is_file() && it.nlink() == 0 && may_be_copied(it.uid(), it.mode());
+    is_deleted(path)
+        && file.metadata().is_ok_and(is_packaged)
+        && fstatfs(file).is_ok_and(|it| it.filesystem_type() != TMPFS_MAGIC)
 }
 
 /// A named file that has private mappings appears for only one of them. Each library has about five
@@ -57,7 +67,7 @@ fn link_name(line: &[u8], mapped: &mut HashSet<Vec<u8>>) -> Option<String> {
     let mut fields = line.splitn(4, |byte| *byte == b' ');
     // The last field has the device, the inode number and the path.
     let (range, permissions, file) = (fields.next()?, fields.next()?, fields.nth(1)?);
-    let is_plain = permissions.ends_with(b"p") && !file.ends_with(ckpt::object::fs::DELETED_SUFFIX);
+    let is_plain = permissions.ends_with(b"p") && !file.ends_with(DELETED_SUFFIX);
     if file.starts_with(b"00:00 ") || is_plain && !mapped.insert(file.to_vec()) {
         return None;
     }
@@ -79,7 +89,7 @@ mod tests {
         let (used, other) = (top.join("used"), top.join("other"));
         for change in ["removed", "renamed", "replaced"] {
             fs::write(&used, "used")?;
-            let file = fs::File::open(&used)?;
+            let file = File::open(&used)?;
             let link = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
             let names = || SharedNames::below(&[top.as_path()], vec![link.clone()]);
             let before = names();

@@ -18,9 +18,11 @@ pub(crate) mod stubs;
 
 pub(crate) use copy::written::remove_leftovers as remove_write_traces;
 
+use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::job::Jobs;
 use crate::node::Node;
+use anyhow::Context;
 use blocked::{Blocked, Cause};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -75,6 +77,12 @@ impl JobFiles {
         software::register(&handle);
         stubs::register(&handle);
         handle
+    }
+
+    /// The record of a job whose home is moving here.
+    pub(crate) fn expected(&self, job: u32) -> anyhow::Result<JobRecord> {
+        let record = self.cluster.job(job).filter(|it| it.moving_to == Some(self.node.own()));
+        record.context("it does not expect the job")
     }
 
     /// Calls the target of a move. Any failure is attributed to that node.

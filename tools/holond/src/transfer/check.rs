@@ -86,15 +86,13 @@ pub(crate) fn of_job(it: &Transfers, job: u32, takes_files: bool) -> Result<Cand
     let mut nfs = mounts::nfs_of(init.pid).map_err(|error| Blocked::new(Cause::Job, error))?;
     // The bind mount of a carried directory that is on NFS is replaced by a copy.
     nfs.retain(|nfs| !record.carried.iter().any(|it| it.path() == nfs.path()));
-    let (copies_state, frozen_links) = (record.copies_files(), OnceLock::new());
     let mut candidate = Candidate {
         record,
         init,
         device,
         nfs,
         plan: None,
-        frozen_links,
-        copies_state,
+        frozen_links: OnceLock::new(),
         remote_sockets: HashSet::new(),
         written_elsewhere: Vec::new(),
         written: Vec::new(),

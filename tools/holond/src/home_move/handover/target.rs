@@ -13,7 +13,6 @@ use crate::job::namespaces::awaits_arrival;
 use crate::job_files::arriving::copies;
 use crate::job_files::blocked::refusal;
 use crate::job_files::copy::{Op, BLOB_LEN_MAX};
-use crate::job_files::disk_node;
 use crate::job_files::stubs::Continuity;
 use crate::rpc::request;
 use crate::volume;
@@ -122,7 +121,7 @@ pub(crate) fn check_volumes(it: &HomeMoves, record: &JobRecord) -> Result<()> {
 }
 
 fn arriving(it: &HomeMoves, job: u32) -> Result<(JobRecord, Arc<InitHandle>)> {
-    let (record, _) = disk_node::arriving(&it.files, job)?;
+    let record = it.files.expected(job)?;
     let is_awaited = |init: &Arc<InitHandle>| awaits_arrival(init.instance, &record);
     let init = it.jobs.inits.get(job).filter(is_awaited).filter(|_| !record.state.is_over());
     Ok((record, init.context("the job has been stopped")?))

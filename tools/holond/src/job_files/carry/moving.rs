@@ -14,7 +14,7 @@ use crate::init::carried::CarriedMount;
 use crate::job::carried::{mount, Place};
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
-use crate::job_files::links::SharedNames;
+use crate::job_files::ordinary::objects::bound_sockets;
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Result};
 use nix::sys::statfs::{fstatfs, NFS_SUPER_MAGIC};
@@ -73,7 +73,7 @@ impl<'a> Departure<'a> {
 
     /// Completes the copies while the job is frozen, and notes how it leaves the originals.
     pub(crate) fn finish(&mut self) -> Result<(), Blocked> {
-        let names = SharedNames::of(self.job)?;
+        let names = self.job.shared_names()?;
         self.pass(true)?;
         names.check()?;
         for (carried, feed) in self.feeds.iter().filter(|it| it.0.copy_on.is_none()) {
@@ -103,10 +103,11 @@ impl<'a> Departure<'a> {
             }
             _ => blocked(error),
         };
-        let used: Vec<PathBuf> = match is_return {
-            true => self.job.used_paths()?,
-            false => Vec::new(),
-        };
+        let mut used: Vec<PathBuf> = Vec::new();
+        if is_return {
+            used.extend(self.job.links()?.iter().flat_map(fs::read_link));
+            used.extend(self.job.pids()?.flat_map(bound_sockets));
+        }
         let progress = |len| {
             self.copied_bytes.set(self.copied_bytes.get() + len);
             (self.progress)(self.copied_bytes.get());

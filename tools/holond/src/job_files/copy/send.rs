@@ -101,11 +101,6 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Brings the copy of the log up to date.
-    pub(crate) fn send_log(&mut self) -> Result<(), Blocked> {
-        self.pass(Vec::new(), |_| Ok(()))
-    }
-
     /// Brings the files up to date that the receiver has adopted under these IDs.
     pub(crate) fn send_nameless(&mut self, files: &[(u64, File)]) -> Result<(), Blocked> {
         let sent = files.iter().try_for_each(|(id, it)| self.content(Object::Nameless(*id), it));

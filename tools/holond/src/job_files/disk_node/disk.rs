@@ -9,15 +9,12 @@ use crate::job_files::libraries::survey::UsedFile;
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Context, Result};
 use procfs::process::MountInfo;
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt, DirEntryExt};
+use std::fs;
+use std::os::unix::fs::DirEntryExt;
 use std::path::{Path, PathBuf};
 
 /// The directory, in the daemon's own, that lists for each job what was mounted when it left.
 pub(crate) const MOUNTS_DIR: &str = "mounts";
-/// Has the old versions of mapped files that were replaced while their job was displaced. Unlike
-/// the daemon's own directory, the job's processes can reach it.
-pub(crate) const REPLACED_DIR: &str = ckpt::object::fs::RETURNED_COPIES_DIR;
 
 /// Makes everything durable that a job which has `left` will need after a power failure.
 pub(crate) fn persist(it: &JobFiles, record: &JobRecord, left: Uptime) -> Result<()> {
@@ -132,21 +129,6 @@ impl Disk {
         );
         Ok(found)
     }
-}
-
-pub(crate) fn replaced_dir(job: u32) -> PathBuf {
-    Path::new(REPLACED_DIR).join(job.to_string())
-}
-
-/// Where the job's copy of a replaced file goes. The directories cannot be listed, so only a user
-/// who knows the content can find it.
-pub(super) fn place_of_replaced(job: u32, file: &UsedFile) -> Result<PathBuf> {
-    let named = file.content.zip(file.path().file_name());
-    let ((_, [high, low]), name) = named.context("the job has no copy of it")?;
-    let Identity([number, _]) = file.identity;
-    let dir = replaced_dir(job).join(format!("{number}-{high:016x}{low:016x}"));
-    DirBuilder::new().recursive(true).mode(0o711).create(&dir)?;
-    Ok(dir.join(name))
 }
 
 #[cfg(test)]

@@ -1,38 +1,32 @@
-//! Makes sure that the next home of a job has a file for each one that the job uses.
+//! Gives a displaced job a placeholder for each file that it uses, and its own file at the return.
 //!
 //! The present home sends the list, and acts on the reply until that is empty. It does so once
 //! while the job runs, and again in the freeze, when there is usually nothing left to do.
 
-use super::disk::{self, Disk};
+use super::disk::Disk;
 use super::temporary;
-use crate::cluster::record::JobRecord;
 use crate::job_files::blocked::{refusal, Blocked, Cause};
-use crate::job_files::candidate::{open_regular, Candidate};
+use crate::job_files::candidate::{link_to, open_regular, Candidate};
 use crate::job_files::digest::path_of;
 use crate::job_files::libraries::identity::Identity;
-use crate::job_files::libraries::store;
-use crate::job_files::libraries::survey::{self, UsedFile};
+use crate::job_files::libraries::survey::{self, Found, UsedFile};
+use crate::job_files::libraries::{is_software, store};
+use crate::job_files::links::is_deleted;
 use crate::job_files::JobFiles;
 use crate::rpc::request;
-use anyhow::{Context, Result};
+use anyhow::{ensure, Context, Result};
 use holon_api::arg::Arg;
+use nix::sys::statfs::{fstatfs, NFS_SUPER_MAGIC, TMPFS_MAGIC};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, OpenOptions};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
 /// A file may need one round for its content and one for its new name. Another confirms them.
 const ROUNDS_MAX: u32 = 4;
-const CHUNK_LEN: usize = 1 << 20;
-
-/// Asks a job's disk node whether it has the file systems and the files that the job has left.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct CheckDisk {
-    record: JobRecord,
-    files: Vec<UsedFile>,
-}
-request!(CheckDisk => ());
+/// The most content that one job takes along. A user can map a sparse file of any size.
+const CONTENT_LEN_MAX: u64 = 4 << 30;
 
 /// Has the receiver provide these files. The reply lists, by index, what the sender has to do.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,38 +43,59 @@ enum Needed {
     Update(Arg, Identity),
 }
 
-/// Writes the blob to a file whose content the receiver has asked for.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct WriteContent {
-    job: u32,
-    file: UsedFile,
-    offset: u64,
-}
-request!(WriteContent => ());
-
-/// Checks the files that an ordinary job leaves on its disk node, without disturbing it.
-pub(crate) fn check(it: &JobFiles, job: &Candidate, to: u32) -> Result<(), Blocked> {
-    let record = job.record.clone();
-    let files = if record.copies_files() { Vec::new() } else { survey::files(it, job)?.0 };
-    let is_saved_for_root = |other: &JobRecord| {
-        let may_leave = other.uses_home_disk() && other.has_log && !other.has_terminal;
-        let disk = other.disk_node().or(may_leave.then_some(other.home));
-        other.account.uid == 0 && !other.state.is_over() && disk == Some(it.node.own())
-    };
-    let beside_root = it.cluster.state().jobs.all().any(is_saved_for_root);
-    match record.disk_node() {
-        None => temporary::Store::of(it, &record.account)
-            .check(beside_root)
-            .map_err(|error| Blocked::new(Cause::Job, error)),
-        Some(disk) if disk == to => it.ask_target(to, &CheckDisk { record, files }, &[]),
-        Some(_) => Ok(()),
+/// The files, and an `O_PATH` descriptor for each.
+pub(super) fn list(it: &JobFiles, job: &Candidate) -> Result<(Vec<UsedFile>, Vec<File>), Blocked> {
+    let mut all = survey::find(job, |_| true)?;
+    // The module either reopens or refuses a device.
+    all.retain(|it| it.data.is_file() || it.data.is_dir() || it.data.file_type().is_fifo());
+    for replaced in all.iter_mut().filter(|it| is_deleted(&it.path)) {
+        replaced.path = Identity::of(&replaced.data).copy_path(&replaced.path);
     }
+    let lens = all.iter().filter(|it| has_content(it)).map(|it| it.data.len());
+    if lens.fold(0, u64::saturating_add) > CONTENT_LEN_MAX {
+        let why = format!("its mapped files exceed {} GiB", CONTENT_LEN_MAX >> 30);
+        return Err(Blocked::new(Cause::Job, why));
+    }
+    let described = |found: Found| {
+        let used = describe(it, job, &found);
+        let used = used.with_context(|| format!("it uses {}", found.path.display()));
+        Ok((used.map_err(|error| Blocked::new(Cause::Job, error))?, found.pinned))
+    };
+    all.into_iter().map(described).collect()
+}
+
+/// A page fault cannot wait, so mapped files are copied. Open scripts and archives are too, because
+/// the job could not return to them after an upgrade.
+fn has_content(Found { path, data, access, .. }: &Found) -> bool {
+    data.is_file() && (access.is_mapped || access.is_read && is_software(path))
+}
+
+fn describe(it: &JobFiles, job: &Candidate, found: &Found) -> Result<UsedFile> {
+    let Found { path, pinned, data, .. } = found;
+    let used = found.describe(&it.digests, has_content(found))?;
+    if job.record.is_displaced() {
+        let identity = Identity::behind(&link_to(pinned)).context("its placeholder is damaged")?;
+        return Ok(UsedFile { identity, ..used });
+    }
+    let fs = fstatfs(pinned)?.filesystem_type();
+    let survives = temporary::is_saved(path, job.record.account.uid).unwrap_or(fs != TMPFS_MAGIC);
+    ensure!(survives || used.is_replaceable(), "that would not survive a reboot");
+    ensure!(
+        data.created().is_ok() || fs == NFS_SUPER_MAGIC,
+        "that has no birth time by which it could be recognized after a reboot"
+    );
+    // Another program could open it meanwhile, and write ahead of the data that returns.
+    ensure!(
+        !data.file_type().is_fifo() || temporary::is_saved(path, data.uid()).is_some(),
+        "only a named pipe in a temporary directory can move"
+    );
+    Ok(used)
 }
 
 /// Returns whether the node in slot `to` has all files. If not, they keep changing.
 pub(crate) fn provide_files(it: &JobFiles, job: &Candidate, to: u32) -> Result<bool, Blocked> {
     for _ in 0..ROUNDS_MAX {
-        let ((files, pinned), job) = (survey::files(it, job)?, job.record.job);
+        let ((files, pinned), job) = (list(it, job)?, job.record.job);
         let request = ProvideFiles { job, files };
         let all = it.ask_target(to, &request, &[])?;
         if all.is_empty() {
@@ -91,42 +106,17 @@ pub(crate) fn provide_files(it: &JobFiles, job: &Candidate, to: u32) -> Result<b
             let (file, pinned) =
                 found.ok_or_else(|| Blocked::new(Cause::Target, "invalid reply"))?;
             match needed {
-                Needed::Content => send_content(it, (job, to), file, pinned)?,
+                Needed::Content => store::send_content(it, (job, to), file, pinned)?,
                 // Another placeholder has this name until a later round.
                 Needed::Update(path, _)
                     if path != file.path && request.files.iter().any(|it| it.path == path) => {}
                 Needed::Update(path, identity) => {
-                    update(it, job, file, path_of(&path), identity).map_err(failed(file))?;
+                    update(it, job, file, path_of(&path), identity).map_err(store::failed(file))?;
                 }
             }
         }
     }
     Ok(false)
-}
-
-fn failed<E: std::fmt::Display>(file: &UsedFile) -> impl Fn(E) -> Blocked + '_ {
-    |error| Blocked::new(Cause::Job, format!("{}: {error:#}", file.path().display()))
-}
-
-/// Writes a file's content to the place that the node in slot `to` has created for it.
-pub(crate) fn send_content(
-    it: &JobFiles,
-    (job, to): (u32, u32),
-    file: &UsedFile,
-    pinned: &File,
-) -> Result<(), Blocked> {
-    let source = open_regular(pinned).map_err(failed(file))?;
-    let (mut request, mut buffer) =
-        (WriteContent { job, file: file.clone(), offset: 0 }, vec![0; CHUNK_LEN]);
-    while file.content.is_some_and(|(len, _)| request.offset < len) {
-        let len = source.read_at(&mut buffer, request.offset).map_err(failed(file))?;
-        if len == 0 {
-            break;
-        }
-        it.ask_target(to, &request, &buffer[..len])?;
-        request.offset += len as u64;
-    }
-    Ok(())
 }
 
 /// The job's descriptors and mappings follow the rename, so its image will have the new path.
@@ -139,32 +129,15 @@ fn update(it: &JobFiles, job: u32, file: &UsedFile, path: &Path, identity: Ident
     identity.mark(&place)
 }
 
-/// Registers the request handlers of this module.
-pub(crate) fn register(handle: &Arc<JobFiles>) {
-    let handlers = &handle.cluster.handlers;
-    handlers.add(handle, |it, CheckDisk { record, files }, _| {
-        let find_all = |disk: Disk| files.iter().try_for_each(|file| disk.find(file).map(drop));
-        Disk::open(it, &record).and_then(find_all).map_err(refusal)
-    });
-    handlers.add(handle, |it, ProvideFiles { job, files }, _| {
+pub(super) fn register(handle: &Arc<JobFiles>) {
+    handle.cluster.handlers.add(handle, |it, ProvideFiles { job, files }, _| {
         provide(it, job, &files).map_err(refusal)
     });
-    handlers.add(handle, |it, request: WriteContent, envelope| {
-        write(it, &request, &envelope.blob).context("cannot store a mapped file").map_err(refusal)
-    });
-}
-
-/// The record of a job that is moving here, and whether this is its disk node.
-pub(crate) fn arriving(it: &JobFiles, job: u32) -> Result<(JobRecord, bool)> {
-    let own = Some(it.node.own());
-    let record = it.cluster.job(job).filter(|record| record.moving_to == own);
-    let record = record.context("it does not expect the job")?;
-    let is_return = record.disk_node() == own;
-    Ok((record, is_return))
 }
 
 fn provide(it: &JobFiles, job: u32, files: &[UsedFile]) -> Result<Vec<(usize, Needed)>> {
-    let (record, is_return) = arriving(it, job)?;
+    let record = it.expected(job)?;
+    let is_return = record.disk_node() == Some(it.node.own());
     let disk = is_return.then(|| Disk::open(it, &record)).transpose()?;
     let mut all = Vec::new();
     for (index, file) in files.iter().enumerate() {
@@ -194,7 +167,7 @@ fn provide_original(
     let (path, identity) = match disk.find(file)? {
         Some((path, identity)) if !is_overwritten(it, &path, file)? => (path, identity),
         _ => {
-            let place = disk::place_of_replaced(job, file)?;
+            let place = store::place_of_replaced(job, file)?;
             store::create(&place, file)?;
             if !store::fill(&place, file, &it.digests)? {
                 return Ok(Some(Needed::Content));
@@ -217,14 +190,4 @@ fn is_overwritten(it: &JobFiles, path: &Path, file: &UsedFile) -> Result<bool> {
     let pinned = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(path)?;
     let found = open_regular(&pinned)?;
     Ok(found.metadata()?.len() != len || it.digests.of(&found, path)?.hash != hash)
-}
-
-fn write(it: &JobFiles, request: &WriteContent, bytes: &[u8]) -> Result<()> {
-    let WriteContent { job, file, offset } = request;
-    let place = match arriving(it, *job)? {
-        (record, true) if record.is_displaced() => disk::place_of_replaced(*job, file)?,
-        _ => store::place(it, *job, file.path())?,
-    };
-    store::check_space(&place, bytes.len() as u64)?;
-    Ok(OpenOptions::new().write(true).open(place)?.write_all_at(bytes, *offset)?)
 }

@@ -42,7 +42,7 @@ const TAR_SECONDS: u64 = 600;
 pub(crate) const SAVE_TIME: Duration = Duration::from_secs(3 * TAR_SECONDS);
 
 /// Whether a file is kept for a user. `None` if it is not in a temporary directory.
-pub(crate) fn is_saved(path: &Path, uid: u32) -> Option<bool> {
+pub(super) fn is_saved(path: &Path, uid: u32) -> Option<bool> {
     let top = TOPS.iter().map(Path::new).find(|top| path.starts_with(top))?;
     let entries = path.ancestors().take_while(|it| *it != top);
     let entries: Vec<_> =

@@ -8,7 +8,7 @@ use crate::host::ipc::{self, Anchor, Kind};
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::{link_to, pin, Candidate};
 use crate::job_files::copy::Attributes;
-use crate::job_files::libraries::{is_deleted, is_replaced};
+use crate::job_files::links::{is_deleted, is_replaced};
 use crate::job_files::stubs;
 use anyhow::{ensure, Context, Result};
 use ckpt::object::fs::DELETED_SUFFIX;

@@ -3,11 +3,11 @@
 use super::format::{Identity, State, Unnamed};
 use super::rebuild::{Place, Rebuild};
 use super::survey::{self, Survey};
+use crate::job_files::arriving;
 use crate::job_files::blocked::{refusal, Blocked};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::copy::send::Sender;
 use crate::job_files::JobFiles;
-use crate::job_files::{arriving, disk_node};
 use crate::rpc::request;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -52,7 +52,7 @@ pub(crate) fn send(
     to: u32,
     sender: &mut Sender<'_>,
 ) -> Result<(), Blocked> {
-    if !job.copies_state {
+    if !job.record.copies_files() {
         return Ok(());
     }
     let is_frozen = sender.is_finished();
@@ -81,7 +81,7 @@ pub(crate) fn register(handle: &Arc<JobFiles>) {
 }
 
 fn create(it: &JobFiles, request: &CreateUnnamed) -> Result<Vec<Option<u64>>> {
-    let (record, _) = disk_node::arriving(it, request.job)?;
+    let record = it.expected(request.job)?;
     let init = it.jobs.inits.get(request.job).context("the job's init has exited")?;
     let place = Place::new(init.pid, &record.account)?;
     let copies = arriving::copies(it, request.job)?;

@@ -1,8 +1,9 @@
-//! The files in `/usr`, `/etc` and similar directories that a portable job has open or mapped.
+//! Keeps the old programs and libraries of a job, across moves of its home and in checkpoints.
 //!
-//! The job must find the same content in them on its new home. During a rolling upgrade that node
-//! has other versions of some programs and libraries, so it gets copies of the job's. Their paths
-//! lead to the new versions, as they would after an upgrade on a single machine.
+//! The job must find the same content in the system files that it has open or mapped. During a
+//! rolling upgrade its new home has other versions of some, so that gets copies of the job's in its
+//! [`store`]. Their paths lead to the new versions, as they would after an upgrade on one machine.
+//! A checkpoint has the same copies ([`save`], [`restore`]).
 
 pub(crate) mod identity;
 pub(crate) mod restore;
@@ -11,25 +12,22 @@ pub(crate) mod store;
 pub(crate) mod survey;
 
 use super::blocked::{refusal, Blocked, Cause};
-use super::candidate::{open_regular, pin, Candidate};
+use super::candidate::Candidate;
 use super::digest::FileDigest;
-use super::disk_node;
+use super::links::is_deleted;
 use super::JobFiles;
-use crate::init::portable::{CONFIGURATION, SYSTEM};
+use crate::cluster::record::JobRecord;
+use crate::init::portable::{below, SYSTEM};
 use crate::rpc::request;
 use anyhow::{Context, Result};
-use ckpt::object::fs::{may_be_copied, COPIES_DIR, DELETED_SUFFIX, RETURNED_COPIES_DIR};
-use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
+use ckpt::object::fs::{may_be_copied, COPIES_DIR, RETURNED_COPIES_DIR};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
-use std::fs::{File, Metadata};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::collections::HashMap;
+use std::fs::File;
+use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
 use std::sync::Arc;
-use survey::UsedFile;
-
-/// Where a portable job has files that come from its home, besides [`SYSTEM`].
-const OTHER_DIRS: [&str; 5] = [COPIES_DIR, RETURNED_COPIES_DIR, "/etc", "/run", "/var/lib"];
+use survey::{Found, UsedFile};
 
 /// Asks the next home of a job where the job will find each of these files.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,92 +46,72 @@ enum Provided {
     EmptyCopy,
 }
 
+/// Whether an upgrade may replace the file at this path, or has done so.
+pub(super) fn is_software(path: &Path) -> bool {
+    SYSTEM.iter().chain(&["/etc", COPIES_DIR, RETURNED_COPIES_DIR]).any(|top| path.starts_with(top))
+}
+
 /// Whether a portable job gets the file at this path from its home's installation.
-pub(crate) fn is_system_path(path: &Path) -> bool {
-    SYSTEM.iter().chain(&OTHER_DIRS).any(|top| path.starts_with(top))
+fn is_system_path(path: &Path) -> bool {
+    is_software(path) || ["/run", "/var/lib"].iter().any(|top| path.starts_with(top))
 }
 
-/// Whether the path of an open file, as `/proc` shows it, is that of a deleted file.
-pub(super) fn is_deleted(path: &Path) -> bool {
-    path.as_os_str().as_encoded_bytes().ends_with(DELETED_SUFFIX)
-}
-
-/// Whether the file has been deleted, and the module expects a copy of it. Other deleted files are
-/// either shared memory, which is in the image, or prevent the move.
-pub(crate) fn is_replaced(path: &Path, file: &File) -> bool {
-    let is_packaged =
-        |it: Metadata| it.is_file() && it.nlink() == 0 && may_be_copied(it.uid(), it.mode());
-    is_deleted(path)
-        && file.metadata().is_ok_and(is_packaged)
-        && fstatfs(file).is_ok_and(|it| it.filesystem_type() != TMPFS_MAGIC)
-}
-
-/// Whether the new home can get a copy of a listed file. It has to have any other itself, unless
+/// Whether a copy can stand for a system file. The new home has to have any other itself, unless
 /// that is part of the job's copy of `/etc`.
-pub(crate) fn can_be_copied(file: &UsedFile) -> bool {
-    let mut tops = SYSTEM.iter().chain(&[COPIES_DIR, RETURNED_COPIES_DIR]);
-    let is_software = tops.any(|top| file.path().starts_with(top));
+fn is_copied(file: &UsedFile, copies_etc: bool) -> bool {
+    let path = file.path();
+    let may_differ = is_deleted(path) || is_software(path) && !(copies_etc && is_in_etc(path));
     // A copy from an exported checkpoint belongs to the job's user, who cannot change it.
-    file.path().starts_with(COPIES_DIR)
-        || (is_software || is_deleted(file.path())) && file.may_be_copied()
+    path.starts_with(COPIES_DIR) || may_differ && may_be_copied(file.owner.0, file.mode)
 }
 
-/// The files, each with an `O_PATH` descriptor. The list is exact only if the job is frozen.
-pub(crate) fn list(it: &JobFiles, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked> {
-    let described =
-        |(path, file): (PathBuf, File)| describe(it, &path, &file).map(|used| (used, file));
-    find(job)?.into_iter().map(described).collect()
+fn is_in_etc(path: &Path) -> bool {
+    path.starts_with("/etc")
 }
 
-/// Like [`list`], but with only the path of each file.
-pub(crate) fn find(job: &Candidate) -> Result<Vec<(PathBuf, File)>, Blocked> {
-    let nfs: Vec<PathBuf> = job.nfs.iter().map(|mount| mount.path()).collect();
+/// The system files of a job that is portable, or about to be.
+fn find(job: &Candidate) -> Result<Vec<Found>, Blocked> {
     let carried = super::carry::moving::directories(job);
     let scratch = crate::job::namespaces::scratch(&job.record).paths;
     let is_carried = |path: &Path| {
         carried.iter().any(|it| path.starts_with(it.path()))
             || scratch.iter().any(|it| path.starts_with(it))
     };
-    let is_system = |path: &Path| {
-        (is_deleted(path) || is_system_path(path) && !is_carried(path))
-            && !nfs.iter().any(|top| path.starts_with(top))
-    };
-    // Several versions of a deleted file can have the same path.
-    let mut found = BTreeMap::new();
-    for link in job.links()? {
-        let is_new = |path: &Path| !found.contains_key(&(path.to_owned(), None));
-        // While the job runs, the process or its file may be gone.
-        let Some((path, file)) = pin(&link, |it| is_system(it) && is_new(it)) else { continue };
-        let Ok(data) = file.metadata() else { continue };
-        // The new home would open its own pipe of that name, which other programs may be using.
-        if data.file_type().is_fifo() && !is_deleted(&path) {
-            let why = format!("it has the named pipe {} open", path.display());
-            return Err(Blocked::new(Cause::Job, why).fix("move the job when it has closed that"));
-        }
-        if data.is_file() && !is_deleted(&path) || is_replaced(&path, &file) {
-            let version = is_deleted(&path).then_some(data.ino());
-            found.insert((path, version), file);
-        }
+    let is_system = |path: &Path| is_deleted(path) || is_system_path(path) && !is_carried(path);
+    let mut all = survey::find(job, is_system)?;
+    // The new home would open its own pipe of that name, which other programs may be using.
+    if let Some(pipe) = all.iter().find(|it| it.data.file_type().is_fifo()) {
+        let why = format!("it has the named pipe {} open", pipe.path.display());
+        return Err(Blocked::new(Cause::Job, why).fix("move the job when it has closed that"));
     }
-    Ok(found.into_iter().map(|((path, _), file)| (path, file)).collect())
+    all.retain(|it| it.data.is_file());
+    Ok(all)
 }
 
-/// Describes a file that [`find`] has returned.
-pub(crate) fn describe(it: &JobFiles, path: &Path, pinned: &File) -> Result<UsedFile, Blocked> {
-    let used = open_regular(pinned).and_then(|open| UsedFile::with_content(it, &open, path));
-    let used = used.with_context(|| path.display().to_string());
-    used.map_err(|error| Blocked::new(Cause::Job, error))
+/// The file with its content, and its `O_PATH` descriptor.
+fn describe(it: &JobFiles, found: Found) -> Result<(UsedFile, File), Blocked> {
+    let used = found.describe(&it.digests, true).with_context(|| found.path.display().to_string());
+    Ok((used.map_err(|error| Blocked::new(Cause::Job, error))?, found.pinned))
 }
 
-fn is_configuration(path: &Path) -> bool {
-    CONFIGURATION.directories.iter().any(|it| path.starts_with(it.1))
+fn list(it: &JobFiles, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked> {
+    find(job)?.into_iter().map(|found| describe(it, found)).collect()
 }
 
 /// The digests of the files that a node must have to become the job's home.
 pub(crate) fn required(it: &JobFiles, job: &Candidate) -> Result<Vec<FileDigest>, Blocked> {
-    let files = list(it, job)?.into_iter().map(|(file, _)| file);
-    let files = files.filter(|it| !can_be_copied(it) && !is_configuration(it.path()));
-    Ok(files.filter_map(|it| it.digest()).collect())
+    let all = if job.record.copies_files() { list(it, job)? } else { Vec::new() };
+    let own = all.iter().filter(|(file, _)| !is_copied(file, true) && !is_in_etc(file.path()));
+    Ok(own.filter_map(|(file, _)| file.digest()).collect())
+}
+
+/// The same file at the path where the module looks for its copy on the node in slot `to`.
+fn copy_at(file: &UsedFile, job: &JobRecord, to: u32) -> UsedFile {
+    let mut path = file.identity.copy_path(file.path());
+    if job.disk_node() == Some(to) {
+        path = below(&store::replaced_dir(job.job), path);
+    }
+    UsedFile { path: path.as_os_str().into(), ..file.clone() }
 }
 
 /// The files that the target of one move has been asked for.
@@ -155,12 +133,9 @@ impl<'a> Provider<'a> {
     pub(crate) fn provide(&mut self) -> Result<Vec<FileDigest>, Blocked> {
         let (all, job) = (list(self.it, self.job)?, self.job.record.job);
         // A service gets the new home's `/etc`, which may differ.
-        let may_differ =
-            |it: &UsedFile| self.job.record.is_service() && is_configuration(it.path());
-        let is_new = |file: &UsedFile| {
-            (can_be_copied(file) || may_differ(file) && file.may_be_copied())
-                && !self.provided.contains_key(file)
-        };
+        let copies_etc = !self.job.record.is_service();
+        let is_new =
+            |file: &UsedFile| is_copied(file, copies_etc) && !self.provided.contains_key(file);
         let new: Vec<_> = all.iter().filter(|(file, _)| is_new(file)).collect();
         if !new.is_empty() {
             let files = new.iter().map(|(file, _)| file.clone()).collect();
@@ -168,10 +143,10 @@ impl<'a> Provider<'a> {
             for ((file, pinned), provided) in new.into_iter().zip(replies) {
                 let opened = match provided {
                     Provided::Own => file.clone(),
-                    _ => file.copy_at(&self.job.record, self.to),
+                    _ => copy_at(file, &self.job.record, self.to),
                 };
                 if provided == Provided::EmptyCopy {
-                    disk_node::send_content(self.it, (job, self.to), &opened, pinned)?;
+                    store::send_content(self.it, (job, self.to), &opened, pinned)?;
                 }
                 self.provided.insert(file.clone(), opened);
             }
@@ -183,8 +158,9 @@ impl<'a> Provider<'a> {
     }
 }
 
-/// Registers the request handler of this module.
+/// Registers the request handlers of this module.
 pub(crate) fn register(handle: &Arc<JobFiles>) {
+    store::register(handle);
     handle.cluster.handlers.add(handle, |it, ProvideSoftware { job, files }, _| {
         let provide = |file: &UsedFile| {
             provide(it, job, file).with_context(|| format!("cannot copy {}", file.path().display()))
@@ -194,7 +170,7 @@ pub(crate) fn register(handle: &Arc<JobFiles>) {
 }
 
 fn provide(it: &JobFiles, job: u32, file: &UsedFile) -> Result<Provided> {
-    let copy = file.copy_at(&disk_node::arriving(it, job)?.0, it.node.own());
+    let copy = copy_at(file, &it.expected(job)?, it.node.own());
     let digest = file.digest().context("it has no content")?;
     let place = store::place(it, job, copy.path())?;
     // The module prefers a copy, so one from an earlier request has to be brought up to date.

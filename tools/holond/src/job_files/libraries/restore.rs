@@ -98,7 +98,7 @@ fn is_installed(file: &SystemFile, digests: &Cache) -> bool {
         let has_len = file.content.as_ref().is_none_or(|it| it.len() == found.len());
         found.is_file() && has_len && found.len() / 512 <= found.blocks().max(8) * 1024
     };
-    crate::job_files::libraries::is_system_path(path)
+    super::is_system_path(path)
         && fs::symlink_metadata(path).is_ok_and(may_match)
         && digests.of_path(Path::new("/"), path).is_ok_and(|found| found.hash == file.hash)
 }

@@ -1,12 +1,12 @@
 //! Saves the system files that a job has open or mapped, so that it can be restored after they have
 //! been upgraded.
 
+use super::identity::Identity;
 use super::survey::UsedFile;
 use crate::host::rights;
 use crate::host::users::Account;
-use crate::job_files::blocked::{Blocked, Cause};
+use crate::job_files::blocked::Blocked;
 use crate::job_files::candidate::{open_regular, Candidate};
-use crate::job_files::libraries;
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Context, Result};
 use holon_api::arg::Arg;
@@ -51,7 +51,7 @@ pub(crate) struct Used(Vec<(Version, Entry)>);
 enum Entry {
     Unchanged(SystemFile),
     /// The descriptor keeps it from being deleted after the job has resumed.
-    New(UsedFile, File),
+    New((UsedFile, File)),
 }
 
 /// What the checkpoint file already has.
@@ -67,19 +67,19 @@ impl Memo {
     pub(crate) fn warm_up(&self, it: &JobFiles, job: &Candidate) {
         if self.by_hash.is_empty() {
             // The freeze reports the errors that last.
-            drop(libraries::list(it, job));
+            drop(super::list(it, job));
         }
     }
 
     pub(crate) fn used(&mut self, it: &JobFiles, job: &Candidate) -> Result<Used, Blocked> {
         let (mut previous, mut all) = (std::mem::take(&mut self.previous), Vec::new());
-        for (path, pinned) in libraries::find(job)? {
-            let data = pinned.metadata().map_err(|error| Blocked::new(Cause::Job, error))?;
+        for found in super::find(job)? {
+            let (path, data) = (found.path.clone(), &found.data);
             let version =
                 (path, [data.dev(), data.ino(), data.len()], [data.ctime(), data.ctime_nsec()]);
             let entry = match previous.remove(&version) {
                 Some(stored) => Entry::Unchanged(stored),
-                None => Entry::New(libraries::describe(it, &version.0, &pinned)?, pinned),
+                None => Entry::New(super::describe(it, found)?),
             };
             all.push((version, entry));
         }
@@ -96,7 +96,7 @@ impl Memo {
         let store = |(version, entry): (Version, Entry)| -> Result<SystemFile> {
             let stored = match entry {
                 Entry::Unchanged(stored) => stored,
-                Entry::New(file, pinned) => self
+                Entry::New((file, pinned)) => self
                     .store_one(&file, &pinned, user, writer)
                     .with_context(|| format!("cannot save {}", file.path().display()))?,
             };
@@ -115,21 +115,20 @@ impl Memo {
     ) -> Result<SystemFile> {
         // `O_PATH` opens a file without permission, and even a hash would let a guess be tested.
         let open = rights::with(user, || Ok(open_regular(pinned)?))?;
-        let (data, hash) = (open.metadata()?, file.digest().context("it has no content")?.hash);
+        let (_, hash) = file.content.context("it has no content")?;
         // An exported checkpoint has no `/etc`, and that of the restoring node may differ.
-        let is_configuration = user.is_some() && file.path().starts_with("/etc");
-        let is_copied = libraries::can_be_copied(file) || is_configuration && file.may_be_copied();
+        let is_copied = super::is_copied(file, user.is_none());
         if is_copied && !self.by_hash.contains_key(&hash) {
             self.by_hash.insert(hash, copy(&open, hash, writer)?);
         }
-        let inode = crate::restore_helper::inode_of(&data);
+        let (Identity([inode, born_ns]), (uid, gid)) = (file.identity, file.owner);
         Ok(SystemFile {
-            path: file.path().as_os_str().into(),
-            inode: inode.number,
-            born_ns: inode.born_ns,
-            mode: data.mode() & 0o777,
-            uid: data.uid(),
-            gid: data.gid(),
+            path: file.path.clone(),
+            inode,
+            born_ns,
+            mode: file.mode & 0o777,
+            uid,
+            gid,
             hash,
             content: self.by_hash.get(&hash).filter(|_| is_copied).cloned(),
         })

@@ -1,27 +1,45 @@
-//! The files that represent those of a displaced job on its temporary home, and the copies of a
-//! portable job's old libraries.
+//! The files that stand for those of a job on its next home: the copies of its old libraries, and
+//! the placeholders of a displaced job.
 //!
 //! They are on disk, so that the copies of mapped files can be evicted like the originals. All
 //! directories belong to root, so a user cannot redirect a path that the daemon writes to.
 
-use super::survey::{is_software, UsedFile, ACL_ATTRIBUTE};
+use super::identity::Identity;
+use super::is_software;
+use super::survey::{UsedFile, ACL_ATTRIBUTE};
+use crate::cluster::record::files::Location;
 use crate::cluster::record::{log_path, JobRecord};
 use crate::init::portable::below;
+use crate::job_files::blocked::{refusal, Blocked, Cause};
 use crate::job_files::candidate::open_regular;
 use crate::job_files::digest::Cache;
-use crate::job_files::disk_node::disk::replaced_dir;
 use crate::job_files::JobFiles;
+use crate::rpc::request;
 use anyhow::{ensure, Context, Result};
-use ckpt::object::fs::COPIES_DIR;
+use ckpt::object::fs::{COPIES_DIR, RETURNED_COPIES_DIR};
 use holon_filetree::Capacity;
 use nix::sys::stat::{mknod, Mode, SFlag};
+use serde::{Deserialize, Serialize};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{chown, DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{
+    chown, DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt,
+};
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 /// The directory, in the daemon's own, that has these files for each job.
 pub(crate) const DIR: &str = "placeholders";
+const CHUNK_LEN: usize = 1 << 20;
+
+/// Writes the blob to a file whose content the receiver has asked for.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct WriteContent {
+    job: u32,
+    file: UsedFile,
+    offset: u64,
+}
+request!(WriteContent => ());
 
 fn root(it: &JobFiles, job: u32) -> PathBuf {
     it.node.state_dir.join(DIR).join(job.to_string())
@@ -51,6 +69,23 @@ pub(crate) fn place(it: &JobFiles, job: u32, path: &Path) -> Result<PathBuf> {
         return Ok(path.into());
     }
     Ok(if path == log_path(job) { path.into() } else { below(&root(it, job), path) })
+}
+
+/// Has the old versions of a job's mapped files on its disk node. Unlike the daemon's own
+/// directory, the job's processes can reach it.
+pub(super) fn replaced_dir(job: u32) -> PathBuf {
+    Path::new(RETURNED_COPIES_DIR).join(job.to_string())
+}
+
+/// Where the job's copy of a replaced file goes. The directories cannot be listed, so only a user
+/// who knows the content can find it.
+pub(crate) fn place_of_replaced(job: u32, file: &UsedFile) -> Result<PathBuf> {
+    let named = file.content.zip(file.path().file_name());
+    let ((_, [high, low]), name) = named.context("the job has no copy of it")?;
+    let Identity([number, _]) = file.identity;
+    let dir = replaced_dir(job).join(format!("{number}-{high:016x}{low:016x}"));
+    DirBuilder::new().recursive(true).mode(0o711).create(&dir)?;
+    Ok(dir.join(name))
 }
 
 /// Creates a file at `place` that the job can open as it has opened the original.
@@ -114,4 +149,45 @@ pub(crate) fn check_space(path: &Path, len: u64) -> Result<()> {
         path.display()
     );
     Ok(())
+}
+
+pub(crate) fn failed<E: std::fmt::Display>(file: &UsedFile) -> impl Fn(E) -> Blocked + '_ {
+    |error| Blocked::new(Cause::Job, format!("{}: {error:#}", file.path().display()))
+}
+
+/// Writes a file's content to the place that the node in slot `to` has created for it.
+pub(crate) fn send_content(
+    it: &JobFiles,
+    (job, to): (u32, u32),
+    file: &UsedFile,
+    pinned: &File,
+) -> Result<(), Blocked> {
+    let source = open_regular(pinned).map_err(failed(file))?;
+    let (mut request, mut buffer) =
+        (WriteContent { job, file: file.clone(), offset: 0 }, vec![0; CHUNK_LEN]);
+    while file.content.is_some_and(|(len, _)| request.offset < len) {
+        let len = source.read_at(&mut buffer, request.offset).map_err(failed(file))?;
+        if len == 0 {
+            break;
+        }
+        it.ask_target(to, &request, &buffer[..len])?;
+        request.offset += len as u64;
+    }
+    Ok(())
+}
+
+pub(super) fn register(handle: &Arc<JobFiles>) {
+    handle.cluster.handlers.add(handle, |it, request: WriteContent, envelope| {
+        write(it, &request, &envelope.blob).context("cannot store a mapped file").map_err(refusal)
+    });
+}
+
+fn write(it: &JobFiles, request: &WriteContent, bytes: &[u8]) -> Result<()> {
+    let WriteContent { job, file, offset } = request;
+    let place = match it.expected(*job)?.files {
+        Location::Displaced(disk) if disk == it.node.own() => place_of_replaced(*job, file)?,
+        _ => place(it, *job, file.path())?,
+    };
+    check_space(&place, bytes.len() as u64)?;
+    Ok(OpenOptions::new().write(true).open(place)?.write_all_at(bytes, *offset)?)
 }

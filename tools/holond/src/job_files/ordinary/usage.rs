@@ -3,7 +3,7 @@
 use crate::cluster::record::log_path;
 use crate::host::cgroup;
 use crate::job_files::candidate::Candidate;
-use crate::job_files::libraries::is_deleted;
+use crate::job_files::links::is_deleted;
 use crate::job_files::stubs;
 use crate::transfer::terminal::inner::is_master;
 use anyhow::{Context, Result};

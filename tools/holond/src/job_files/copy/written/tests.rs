@@ -149,7 +149,7 @@ fn the_last_pass_of_a_move_reads_only_the_end_of_a_file_and_of_the_log() -> Resu
         Sender::for_move(root.path(), &record, 1, &|_, _, _| Ok(())).map_err(|it| it.error)?;
     let (tree, mut scanner) = (job.tree()?, Scanner::default());
     let mut pass = || {
-        sender.send_log().map_err(|it| it.error)?;
+        sender.send_ahead(Vec::new()).map_err(|it| it.error)?;
         scanner.follow(&tree, Scan::ORIGINAL, &mut Chunks::update).map(drop)
     };
     pass()?;
