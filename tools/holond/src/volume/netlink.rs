@@ -5,6 +5,8 @@
 
 use super::device;
 use anyhow::{bail, Context, Result};
+use netlink_packet_core::{DefaultNla, Emitable, ErrorBuffer, NetlinkBuffer, NetlinkHeader};
+use netlink_packet_core::{NlasIterator, NLA_F_NESTED, NLM_F_REQUEST};
 use rustix::net::{netlink, socket_with, AddressFamily, SocketFlags, SocketType};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
@@ -12,9 +14,8 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The length of `nlmsghdr`, and of that with `genlmsghdr`.
-const HEADER_LEN: usize = 16;
-const HEADERS_LEN: usize = 20;
+/// The length of `genlmsghdr`.
+const GENERIC_HEADER_LEN: usize = 4;
 const VERSION: u8 = 1;
 const NO_MINOR: u32 = u32::MAX;
 
@@ -58,13 +59,13 @@ pub(super) struct Link {
 }
 
 impl Link {
-    fn ends(&self) -> Vec<u8> {
-        [address(OWN_ADDRESS, self.own), address(PEER_ADDRESS, self.peer)].concat()
+    fn ends(&self) -> [DefaultNla; 2] {
+        [address(OWN_ADDRESS, self.own), address(PEER_ADDRESS, self.peer)]
     }
 
     /// Starts to connect.
     pub(super) fn connect(&self, resource: &str, timescale: u32) -> Result<()> {
-        let number = |kind, value: u32| attribute(kind, &value.to_ne_bytes());
+        let number = |kind, value: u32| DefaultNla::new(kind, value.to_ne_bytes().into());
         // Intervals are in seconds and timeouts in tenths. DRBD accepts at most ten times these.
         let scale = timescale.min(10);
         let options = [
@@ -77,14 +78,15 @@ impl Link {
             number(PING_TIMEOUT, 30 * scale),
             number(TIMEOUT, 60 * scale),
         ];
-        let context = nest(CONTEXT, &[string(RESOURCE_NAME, resource), self.ends()]);
-        call(CONNECT, NO_MINOR, &[context, nest(NET_CONF, &options)]).context("cannot connect")
+        let [own, peer] = self.ends();
+        let context = nest(CONTEXT, &[string(RESOURCE_NAME, resource), own, peer])?;
+        call(CONNECT, NO_MINOR, &[context, nest(NET_CONF, &options)?]).context("cannot connect")
     }
 
     /// Drops the connection without waiting for the peer.
     pub(super) fn disconnect(&self) -> Result<()> {
-        let force = nest(DISCONNECT_PARAMETERS, &[attribute(FORCE, &[1])]);
-        call(DISCONNECT, NO_MINOR, &[nest(CONTEXT, &[self.ends()]), force])
+        let force = nest(DISCONNECT_PARAMETERS, &[DefaultNla::new(FORCE, vec![1])])?;
+        call(DISCONNECT, NO_MINOR, &[nest(CONTEXT, &self.ends())?, force])
             .context("cannot disconnect")
     }
 }
@@ -97,61 +99,61 @@ pub(super) fn resume(minor: u16) -> Result<()> {
     call(RESUME_IO, minor.into(), &[]).with_context(|| format!("cannot resume /dev/drbd{minor}"))
 }
 
-fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let len = 4 + value.len();
-    let mut bytes = [&(len as u16).to_ne_bytes()[..], &kind.to_ne_bytes(), value].concat();
-    bytes.resize(len.next_multiple_of(4), 0);
-    bytes
+fn encode(item: &(impl Emitable + ?Sized)) -> Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    item.emit(&mut bytes)?;
+    Ok(bytes)
 }
 
-fn string(kind: u16, text: &str) -> Vec<u8> {
-    attribute(kind, format!("{text}\0").as_bytes())
+fn string(kind: u16, text: &str) -> DefaultNla {
+    DefaultNla::new(kind, format!("{text}\0").into())
 }
 
-fn nest(kind: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
-    attribute(kind | libc::NLA_F_NESTED as u16, &attributes.concat())
+fn nest(kind: u16, attributes: &[DefaultNla]) -> Result<DefaultNla> {
+    Ok(DefaultNla::new(kind | NLA_F_NESTED, encode(attributes)?))
 }
 
 /// An attribute with a `sockaddr_in` or `sockaddr_in6`.
-fn address(kind: u16, address: SocketAddr) -> Vec<u8> {
+fn address(kind: u16, address: SocketAddr) -> DefaultNla {
     let (family, rest) = match address {
         SocketAddr::V4(it) => (libc::AF_INET, [&it.ip().octets()[..], &[0; 8]].concat()),
         SocketAddr::V6(it) => (libc::AF_INET6, [&[0; 4], &it.ip().octets()[..], &[0; 4]].concat()),
     };
     let start = [(family as u16).to_ne_bytes(), address.port().to_be_bytes()].concat();
-    attribute(kind, &[start, rest].concat())
+    DefaultNla::new(kind, [start, rest].concat())
 }
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N]> {
     bytes.get(at..).and_then(|it| it.first_chunk().copied()).context("the reply is too short")
 }
 
-/// Sends a request to the kernel, and returns the reply with its headers.
+fn message(family: u16, command: u8, body: &[u8]) -> Result<Vec<u8>> {
+    let len = (NetlinkHeader::LEN + GENERIC_HEADER_LEN + body.len()) as u32;
+    let header = encode(&NetlinkHeader::from_wire(len, family, NLM_F_REQUEST, 0, 0))?;
+    Ok([&header[..], &[command, VERSION, 0, 0], body].concat())
+}
+
+/// Sends a request to the kernel, and returns the body of the reply.
 fn exchange(mut socket: &File, family: u16, command: u8, body: &[u8]) -> Result<Vec<u8>> {
-    let len = ((HEADERS_LEN + body.len()) as u32).to_ne_bytes();
-    let (family, flags) = (family.to_ne_bytes(), (libc::NLM_F_REQUEST as u16).to_ne_bytes());
-    let parts: [&[u8]; 6] = [&len, &family, &flags, &[0; 8], &[command, VERSION, 0, 0], body];
-    socket.write_all(&parts.concat())?;
-    let mut reply = vec![0; 8192];
-    let len = socket.read(&mut reply)?;
-    reply.truncate(len);
-    if u16::from_ne_bytes(field(&reply, 4)?) == libc::NLMSG_ERROR as u16 {
-        bail!(io::Error::from_raw_os_error(-i32::from_ne_bytes(field(&reply, HEADER_LEN)?)));
+    socket.write_all(&message(family, command, body)?)?;
+    let mut bytes = vec![0; 8192];
+    let len = socket.read(&mut bytes)?;
+    let reply = NetlinkBuffer::new(&bytes[..len])?;
+    if reply.message_type() == libc::NLMSG_ERROR as u16 {
+        let code = ErrorBuffer::new(reply.payload(), reply.flags())?.code();
+        bail!(io::Error::from_raw_os_error(-code));
     }
-    Ok(reply)
+    Ok(reply.payload().get(GENERIC_HEADER_LEN..).unwrap_or_default().into())
 }
 
 fn family(socket: &File) -> Result<u16> {
-    let name = string(libc::CTRL_ATTR_FAMILY_NAME as u16, "drbd");
+    let name = encode(&[string(libc::CTRL_ATTR_FAMILY_NAME as u16, "drbd")])?;
     let reply = exchange(socket, libc::GENL_ID_CTRL as u16, libc::CTRL_CMD_GETFAMILY as u8, &name)?;
-    let (word, mut at) = (|at| field(&reply, at).map(u16::from_ne_bytes), HEADERS_LEN);
-    while word(at + 2)? != libc::CTRL_ATTR_FAMILY_ID as u16 {
-        at += usize::from(word(at)?).max(4).next_multiple_of(4);
-    }
-    word(at + 4)
+    let id = NlasIterator::new(&reply)?.find(|it| it.kind() == libc::CTRL_ATTR_FAMILY_ID as u16);
+    field(id.map_or(&[], |it| it.value()), 0).map(u16::from_ne_bytes)
 }
 
-fn call(command: u8, minor: u32, attributes: &[Vec<u8>]) -> Result<()> {
+fn call(command: u8, minor: u32, attributes: &[DefaultNla]) -> Result<()> {
     // The kernel has queued its reply when the write returns.
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket =
@@ -159,13 +161,13 @@ fn call(command: u8, minor: u32, attributes: &[Vec<u8>]) -> Result<()> {
     call_on(&socket?.into(), command, minor, attributes)
 }
 
-fn call_on(socket: &File, command: u8, minor: u32, attributes: &[Vec<u8>]) -> Result<()> {
+fn call_on(socket: &File, command: u8, minor: u32, attributes: &[DefaultNla]) -> Result<()> {
     let family = family(socket)?;
-    let body = [&minor.to_ne_bytes()[..], &[0; 4], &attributes.concat()].concat();
+    let body = [&minor.to_ne_bytes()[..], &[0; 4], &encode(attributes)?].concat();
     let mut code = Ok(0);
     device::wait(BUSY_TIME, || {
         let reply = exchange(socket, family, command, &body);
-        code = reply.and_then(|it| field(&it, HEADERS_LEN + 4)).map(i32::from_ne_bytes);
+        code = reply.and_then(|it| field(&it, 4)).map(i32::from_ne_bytes);
         !matches!(code, Ok(DEVICE_IN_USE | ADDRESS_IN_USE))
     });
     match code? {
@@ -184,7 +186,9 @@ mod tests {
 
     #[test]
     fn addresses_have_the_kernels_layout() {
-        let encode = |text: &str| hex::encode(address(3, text.parse().expect("valid")));
+        let encode = |text: &str| {
+            hex::encode(encode(&[address(3, text.parse().expect("valid"))]).expect("encoded"))
+        };
         assert_eq!(encode("192.0.2.1:290"), "1400030002000122c00002010000000000000000");
         let ip = "20010db8000000000000000000000001";
         assert_eq!(encode("[2001:db8::1]:290"), format!("200003000a00012200000000{ip}00000000"));
@@ -195,9 +199,9 @@ mod tests {
         for (first, is_done) in [(DEVICE_IN_USE, true), (-2, false), (127, false)] {
             let (socket, kernel) = UnixDatagram::pair().expect("a pair");
             let code = |code: i32| [[0; 4], code.to_ne_bytes()].concat();
-            let family = [string(2, "drbd"), attribute(1, &[33, 0])].concat();
-            for body in [family, code(first), code(SUCCESS)] {
-                kernel.send(&[vec![0; HEADERS_LEN], body].concat()).expect("sent");
+            let family = encode(&[string(2, "drbd"), DefaultNla::new(1, vec![33, 0])]);
+            for body in [family.expect("encoded"), code(first), code(SUCCESS)] {
+                kernel.send(&message(33, 0, &body).expect("encoded")).expect("sent");
             }
             let socket = File::from(OwnedFd::from(socket));
             assert_eq!(call_on(&socket, SECONDARY, 290, &[]).is_ok(), is_done, "{first}");
