@@ -7,6 +7,10 @@
 //!
 //! A change of mode that sets a set-ID bit fails with `EPERM`. The job owns its log, which every
 //! user of the node can reach, so a lender's code could make a set-ID program of it.
+//!
+//! The instructions are written out, because a restore recognizes the filter by its bytes, also
+//! that of release 0.2.0. Besides, the `seccompiler` crate would kill i386 programs, and let the
+//! x32 forms of these calls through.
 
 use libc::{
     sock_filter, BPF_ABS, BPF_ALU, BPF_AND, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W,
