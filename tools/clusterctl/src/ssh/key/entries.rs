@@ -115,11 +115,15 @@ pub(super) fn remove(text: &mut Vec<u8>, name: &str) -> Result<(), ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::public::tests::line;
     use super::*;
 
-    const ANNA: &str = "ssh-ed25519 AAAA anna";
-    const LINE: &str =
-        "restrict,command=\"/bin/clusterctl serve --name anna --borrow\" ssh-ed25519 AAAA anna\n";
+    const OPTIONS: &str = "restrict,command=\"/bin/clusterctl serve --name anna --borrow\"";
+
+    /// A public key, and the entry for it.
+    fn anna() -> (String, String) {
+        (line("A", "anna"), format!("{OPTIONS} {}", line("A", "anna\n")))
+    }
 
     fn added(text: &[u8], key: &str, grant: &Grant) -> Result<Vec<u8>, Code> {
         let (mut text, key) = (text.to_vec(), PublicKey::parse(key).expect("a key"));
@@ -130,9 +134,10 @@ mod tests {
 
     #[test]
     fn other_lines_keep_their_bytes() {
-        let others = [b"# ", LINE.as_bytes(), b"\nssh-rsa BBBB j\xf6rg\n"].concat();
-        let mut text = added(others.trim_ascii_end(), ANNA, &Grant::default()).expect("added");
-        assert_eq!(text, [others.as_slice(), LINE.as_bytes()].concat());
+        let (key, entry) = anna();
+        let others = [b"# ", entry.as_bytes(), b"\nssh-rsa BBBB j\xf6rg\n"].concat();
+        let mut text = added(others.trim_ascii_end(), &key, &Grant::default()).expect("added");
+        assert_eq!(text, [others.as_slice(), entry.as_bytes()].concat());
         assert_eq!(remove(&mut text, "anna"), Ok(()));
         assert_eq!(text, others);
         assert_eq!(remove(&mut text, "anna").map_err(|it| it.code), Err(Code::NotFound));
@@ -140,16 +145,16 @@ mod tests {
 
     #[test]
     fn adding_again_replaces_only_the_roles() {
-        let old = format!("from=\"192.0.2.1\",{LINE}");
+        let old = format!("from=\"192.0.2.1\",{}", anna().1);
         let grant = Grant { lend: true, store: Some(1 << 30), ..Grant::default() };
-        let text = added(old.as_bytes(), "ssh-ed25519 AAAA other", &grant).expect("added");
+        let text = added(old.as_bytes(), &line("A", "other"), &grant).expect("added");
         assert_eq!(text, old.replace("--borrow", "--lend --store 1073741824").as_bytes());
         assert_eq!(list(&text), [Grant { name: Some("anna".into()), ..grant }]);
     }
 
     #[test]
     fn only_an_explicit_name_inherits_stored_files() {
-        let key = "ssh-ed25519 AAAA former";
+        let key = &line("A", "former");
         assert_eq!(added(b"", key, &Grant::default()), Err(Code::Refused));
         let named = Grant { name: Some("former".into()), ..Grant::default() };
         assert!(added(b"", key, &named).is_ok());
@@ -157,9 +162,9 @@ mod tests {
 
     #[test]
     fn a_login_key_a_taken_name_and_an_unsafe_comment_are_refused() {
-        for (text, key) in
-            [(ANNA, ANNA), (LINE, "ssh-ed25519 BBBB anna"), ("", "ssh-ed25519 AAAA a --lend")]
-        {
+        let (key, entry) = anna();
+        let (other, unsafe_key) = (line("B", "anna"), line("A", "a --lend"));
+        for (text, key) in [(&*key, &key), (&*entry, &other), ("", &unsafe_key)] {
             assert_eq!(added(text.as_bytes(), key, &Grant::default()), Err(Code::Refused), "{key}");
         }
     }

@@ -8,7 +8,6 @@ use std::process::{Command, Stdio};
 
 /// More than the largest RSA key needs.
 const BYTES_MAX: u64 = 16 * 1024;
-const KIND_PREFIXES: [&str; 3] = ["ssh-", "ecdsa-", "sk-"];
 
 pub(super) struct PublicKey {
     pub(super) kind: String,
@@ -37,22 +36,19 @@ impl PublicKey {
         if text.trim().lines().count() != 1 {
             return Err(invalid("expected exactly one line"));
         }
-        let is_made_of = |word: &str, others: &str| {
-            word.chars().all(|c| c.is_ascii_alphanumeric() || others.contains(c))
-        };
         let mut words = text.split_whitespace();
         let (kind, data) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-        let is_kind = KIND_PREFIXES.iter().any(|it| kind.starts_with(it));
-        if !(is_kind && is_made_of(kind, "-.@") && is_made_of(data, "+/=")) || data.is_empty() {
-            return Err(invalid("expected a line such as \"ssh-ed25519 AAAA... anna@laptop\""));
-        }
         if kind.contains("-cert-") {
             return Err(invalid("this is a certificate"));
         }
+        ssh_key::PublicKey::from_openssh(&format!("{kind} {data}")).map_err(|_| {
+            invalid("it is damaged, or not a line such as \"ssh-ed25519 AAAA... anna@laptop\"")
+        })?;
         Ok(Self { kind: kind.into(), data: data.into(), comment: Vec::from_iter(words).join(" ") })
     }
 
-    /// Fails for a damaged key, which sshd would ignore silently.
+    /// Fails for a well-formed key that the installed sshd would ignore silently, such as a short
+    /// one, or one with an invalid point.
     pub(super) fn fingerprint(&self) -> Result<String, ApiError> {
         let mut command = Command::new("ssh-keygen");
         command.args(["-l", "-f", "-"]);
@@ -79,31 +75,39 @@ fn invalid(why: &str) -> ApiError {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    /// The line of an Ed25519 key that consists of one letter.
+    pub(in super::super) fn line(letter: &str, comment: &str) -> String {
+        format!("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI{} {comment}", letter.repeat(43))
+    }
 
     #[test]
     fn only_one_plain_public_key_is_accepted() {
-        let key = PublicKey::parse("ssh-ed25519 AAAA my laptop\r\n\n").expect("a key");
-        assert_eq!([key.kind, key.data, key.comment], ["ssh-ed25519", "AAAA", "my laptop"]);
+        let plain = line("A", "");
+        let key = PublicKey::parse(&line("A", "my laptop\r\n\n").replace(' ', " \t"));
+        let key = key.expect("a key");
+        assert_eq!([format!("{} {} ", key.kind, key.data), key.comment], [&*plain, "my laptop"]);
         for text in [
             "",
             "ssh-ed25519",
-            "ssh-ed25519 AAAA\nssh-ed25519 BBBB",
-            "pty ssh-ed25519 AAAA",
-            "ssh-rsa,pty AAAA",
-            "ssh-ed25519 AA\"AA",
-            "ssh-ed25519-cert-v01@openssh.com AAAA",
+            &plain[..60],
+            &format!("{plain}\n{plain}"),
+            &format!("pty {plain}"),
+            &plain.replace("ed25519", "ed25519,pty"),
+            &plain.replace("AAAAI", "AA\"AI"),
+            &plain.replace("ed25519", "ed25519-cert-v01@openssh.com"),
         ] {
-            assert!(PublicKey::parse(text).is_err(), "{text:?}");
+            assert_eq!(PublicKey::parse(text).err().map(|it| it.code), Some(Code::Usage), "{text}");
         }
     }
 
     #[test]
-    fn a_truncated_key_has_no_fingerprint() {
-        let text = format!("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI{}", "B".repeat(43));
+    fn only_a_key_that_sshd_accepts_has_a_fingerprint() {
         let fingerprint = |text: &str| PublicKey::parse(text).expect("a key").fingerprint();
-        assert!(fingerprint(&text).expect("a fingerprint").starts_with("SHA256:"));
-        assert_eq!(fingerprint(&text[..60]).map_err(|it| it.code), Err(Code::Usage));
+        assert!(fingerprint(&line("B", "")).expect("a fingerprint").starts_with("SHA256:"));
+        let short = "ssh-rsa AAAAB3NzaC1yc2EAAAADAQABAAAAAQc=";
+        assert_eq!(fingerprint(short).map_err(|it| it.code), Err(Code::Usage));
     }
 }

@@ -91,10 +91,9 @@ pub(super) fn refused(why: String) -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use super::super::public::tests::line;
     use super::*;
     use std::fs;
-
-    const KEY: &str = "ssh-ed25519 AAAA anna";
 
     #[test]
     fn a_forced_command_of_sshd_is_refused() {
@@ -105,19 +104,19 @@ mod tests {
 
     #[test]
     fn a_key_in_another_file_of_sshd_is_refused() -> std::io::Result<()> {
-        let home = tempfile::tempdir()?;
+        let (home, line) = (tempfile::tempdir()?, line("A", "anna"));
         let root = User::from_name("root")?.expect("everywhere");
-        let (user, key) = (User { dir: home.path().into(), ..root }, PublicKey::parse(KEY));
+        let (user, key) = (User { dir: home.path().into(), ..root }, PublicKey::parse(&line));
         let own = home.path().join(".ssh/authorized_keys");
         let check = |text: &str| {
             let checked = Settings(text.into()).check_files(&user, &own, key.as_ref().expect("ok"));
             checked.map(|warning| warning.is_some()).map_err(|it| it.code)
         };
         fs::create_dir(home.path().join(".ssh"))?;
-        fs::write(&own, KEY)?;
+        fs::write(&own, &line)?;
         assert_eq!(check(""), Ok(false));
-        fs::write(home.path().join(".ssh/authorized_keys2"), KEY)?;
-        fs::write(home.path().join("root-0%u"), KEY)?;
+        fs::write(home.path().join(".ssh/authorized_keys2"), &line)?;
+        fs::write(home.path().join("root-0%u"), &line)?;
         assert_eq!(check(""), Err(Code::Refused));
         assert_eq!(check("authorizedkeysfile %h/.ssh/authorized_keys"), Ok(false));
         assert_eq!(check("authorizedkeysfile %h/%u-%U%%u"), Err(Code::Refused));
