@@ -1,11 +1,11 @@
 //! Mounts the directories that a portable job carries.
 
+use super::plan::NONE;
 use super::portable::{PRIVATE, SCRATCH, SYSTEM};
-use super::view::NONE;
 use crate::host::restrictions::Restrictions;
 use crate::host::rights;
 use crate::host::users::Account;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use ckpt::object::fs::COPIES_DIR;
 use holon_api::arg::Arg;
 use nix::fcntl::{openat, OFlag};
@@ -80,10 +80,6 @@ impl CarriedMount {
     }
 
     pub(crate) fn mount(&self, root: &Path) -> Result<()> {
-        self.bind(root).with_context(|| format!("cannot mount {}", self.path().display()))
-    }
-
-    fn bind(&self, root: &Path) -> Result<()> {
         let link = |file: &File| PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
         let source = match &self.source {
             Source::Original(account) => rights::open_directory(account, self.path())?,

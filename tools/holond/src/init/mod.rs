@@ -8,9 +8,9 @@
 
 pub(crate) mod carried;
 mod cursor;
-mod displaced;
 mod ipc_limits;
 mod main_loop;
+mod plan;
 pub(crate) mod portable;
 pub(crate) mod proto;
 mod proxies;
@@ -23,4 +23,6 @@ pub(crate) mod workspace;
 
 pub use setup::run;
 pub(crate) use setup::READY;
+#[cfg(test)]
+pub(crate) use view::tests::create_stores;
 pub(crate) use view::STAGE;

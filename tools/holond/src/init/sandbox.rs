@@ -1,11 +1,9 @@
 //! The surroundings of a job that may run at a lender: installed software, and nothing else of the
 //! machine. The job has them in its own cluster too, because a lender can change its code.
 
-use crate::host::sys;
 use crate::host::users::Account;
 use anyhow::{ensure, Context, Result};
 use holon_api::tenancy::Sandbox;
-use nix::mount::{mount, MsFlags};
 use nix::sched::{setns, unshare, CloneFlags};
 use nix::sys::socket::{socket, AddressFamily, SockFlag, SockType};
 use std::fs::{self, File};
@@ -13,23 +11,21 @@ use std::os::unix::fs::{symlink, MetadataExt};
 use std::path::{Component, Path};
 use std::process::Command;
 
-const NONE: Option<&str> = None;
-
 /// The machine's directories that the job sees, without the mounts below them.
-const SHOWN: [&str; 10] = [
-    "usr",
-    "bin",
-    "sbin",
-    "lib",
-    "lib32",
-    "lib64",
-    "libx32",
-    "sys/devices/system/cpu",
-    "sys/devices/system/node",
-    "sys/kernel/mm/transparent_hugepage",
+pub(super) const SHOWN: [&str; 10] = [
+    "/usr",
+    "/bin",
+    "/sbin",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/libx32",
+    "/sys/devices/system/cpu",
+    "/sys/devices/system/node",
+    "/sys/kernel/mm/transparent_hugepage",
 ];
 /// Like `/opt`, these may have the owner's data, or the sockets of servers.
-const HIDDEN: [&str; 2] = ["usr/local", "usr/src"];
+pub(super) const HIDDEN: [&str; 2] = ["/usr/local", "/usr/src"];
 /// The entries of `/etc` that are part of the installed software. `*` stands for a version.
 const SETTINGS: [&str; 14] = [
     "ImageMagick-*",
@@ -68,60 +64,14 @@ pub(crate) fn check(Sandbox { user, home, time_zone }: &Sandbox) -> Result<()> {
 
 /// Whether the job sees the machine's own file at this path.
 pub(crate) fn shows(path: &Path) -> bool {
-    let is_below = |top: &&str| path.starts_with(Path::new("/").join(top));
+    let is_below = |top: &&str| path.starts_with(top);
     path.components().all(|it| it != Component::ParentDir)
         && SHOWN.iter().any(is_below)
         && !HIDDEN.iter().any(is_below)
 }
 
-/// Mounts the machine's directories below `root`.
-pub(super) fn mount_system(root: &Path) -> Result<()> {
-    for name in SHOWN {
-        let (source, target) = (Path::new("/").join(name), root.join(name));
-        if let Ok(link) = fs::read_link(&source) {
-            symlink(link, target)?;
-        } else if source.is_dir() {
-            fs::create_dir_all(&target)?;
-            mount(Some(&source), &target, NONE, MsFlags::MS_BIND, NONE).context(name)?;
-            sys::make_read_only(&target, false).context(name)?;
-            sys::make_nosuid(&target).context(name)?;
-        }
-    }
-    for target in HIDDEN.map(|name| root.join(name)) {
-        if target.symlink_metadata().is_ok_and(|it| it.is_dir()) {
-            tmpfs(&target, MsFlags::MS_RDONLY)?;
-        }
-    }
-    // This lists the names of the account's keys.
-    let keys = root.join("proc/keys");
-    if keys.exists() {
-        mount(Some("/dev/null"), &keys, NONE, MsFlags::MS_BIND, NONE).context("/proc/keys")?;
-    }
-    Ok(())
-}
-
-/// Leaves it to a tenant's memory limit to bound a tmpfs. A full tmpfs would shorten a write or
-/// fail a page fault without a trace.
-pub(super) fn lift_size_limit(at: &Path) -> Result<()> {
-    let flags = MsFlags::MS_REMOUNT | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    mount(NONE, at, NONE, flags, Some("size=100%")).context("cannot resize the job's /tmp")
-}
-
-fn tmpfs(at: &Path, flags: MsFlags) -> Result<()> {
-    mount(Some("tmpfs"), at, Some("tmpfs"), flags | MsFlags::MS_NODEV, Some("mode=755"))
-        .with_context(|| format!("cannot mount a tmpfs at {}", at.display()))
-}
-
-/// Creates the job's `/etc`. It has no mounts below it, so a checkpoint or a move can copy it.
-pub(super) fn mount_etc(root: &Path, account: &Account) -> Result<()> {
-    let etc = root.join("etc");
-    fs::create_dir(&etc)?;
-    tmpfs(&etc, MsFlags::MS_NOSUID)?;
-    fill_etc(Path::new("/etc"), &etc, account).context("cannot create the job's /etc")?;
-    sys::make_read_only(&etc, false).context("cannot make /etc read-only")
-}
-
-fn fill_etc(original: &Path, etc: &Path, account: &Account) -> Result<()> {
+/// Writes the job's `/etc`.
+pub(super) fn fill_etc(original: &Path, etc: &Path, account: &Account) -> Result<()> {
     for entry in fs::read_dir(original)? {
         let name = entry?.file_name();
         let text = name.to_string_lossy();

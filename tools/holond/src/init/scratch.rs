@@ -1,13 +1,10 @@
-//! Creates the directories that a service has in addition to those of any portable job.
+//! The directories that a service has in addition to those of any portable job.
 
-use super::portable::{below, bind};
-use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The scratch directories are among the job's temporary files, and so move with them.
-const PARENT: &str = "/var/tmp/.scratch";
+pub(super) const PARENT: &str = "/var/tmp/.scratch";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Scratch {
@@ -20,28 +17,12 @@ pub(crate) struct Scratch {
     pub(crate) mount_points: Vec<PathBuf>,
 }
 
-impl Scratch {
-    /// No NFS or carried directory may be mounted yet, because users control their content.
-    pub(super) fn create(&self, root: &Path) -> Result<()> {
-        for path in self.paths.iter().chain(&self.mount_points) {
-            fs::create_dir_all(below(root, path))
-                .with_context(|| format!("cannot create {}", path.display()))?;
-        }
-        for (index, path) in self.paths.iter().enumerate() {
-            let directory = below(root, PARENT).join(index.to_string());
-            fs::create_dir_all(&directory)?;
-            std::os::unix::fs::chown(&directory, Some(self.uid), Some(self.gid))?;
-            bind(&directory, &below(root, path))?;
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::init::portable::{PRIVATE, SERVICES, SYSTEM};
     use holon_api::service::check_scratch;
+    use std::path::Path;
 
     #[test]
     fn a_scratch_directory_covers_nothing_that_the_init_provides() {

@@ -1,137 +1,278 @@
-//! Builds the file system view of a job on this node.
+//! Lists the mounts of each kind of job on this node. `view/steps.txt` shows the results.
 //!
-//! On the home node the job sees the node's own root, with a `/proc` for its PID namespace,
-//! unless it is [portable](super::portable). On other nodes its root is a holonfs mount of the
-//! home's root. This node adds its stateless devices there, and its own `/proc` and `/sys`, which
-//! the module's system view combines with the home's.
+//! The order matters: a mount covers earlier ones, and the inodes of a store must get the same
+//! numbers on every home, whichever release it runs.
 
-use super::proto::{InitConfig, View};
+use super::carried::CarriedMount;
+use super::plan::Condition::{JobHasDirectory, JobHasEntry, NodeForbidsPrograms, NodeHasDirectory};
+use super::plan::Step::{self, *};
+use super::plan::{Plan, NONE};
+use super::portable::{below, Store, CONFIGURATION, MOUNT_TABLE, PRIVATE, SCRATCH, SERVICES};
+use super::portable::{STAGING, SYSTEM, WRITABLE_ROOT};
+use super::proto::{Displaced, InitConfig, Portable, View};
+use super::sandbox::{HIDDEN, SHOWN};
+use super::scratch::{self, Scratch};
+use crate::host::mounts::NfsMount;
+use crate::host::users::Account;
 use crate::kernel::Device;
-use anyhow::{Context, Result};
+use anyhow::{ensure, Context, Result};
+use ckpt::object::fs::COPIES_DIR;
+use holon_api::service::overlap;
 use holon_uapi::file::FS_TYPE;
-use nix::mount::{mount, umount2, MntFlags, MsFlags};
-use nix::unistd::{chdir, pivot_root};
-use std::fs::{self, File};
-use std::os::unix::fs::symlink;
-use std::path::Path;
+use nix::mount::{mount, MsFlags};
+use std::path::{Path, PathBuf};
 
 /// Where the new root is mounted before it becomes the root; `holond` makes the directory.
 pub(crate) const STAGE: &str = "/run/holon/view";
 
 const SYSTEM_VIEW_TYPE: &str = "holonsys";
 const STATELESS_DEVICES: [&str; 5] = ["null", "zero", "full", "random", "urandom"];
+const DEVICE_LINKS: [(&str, &str); 5] = [
+    ("/dev/ptmx", "pts/ptmx"),
+    ("/dev/fd", "/proc/self/fd"),
+    ("/dev/stdin", "/proc/self/fd/0"),
+    ("/dev/stdout", "/proc/self/fd/1"),
+    ("/dev/stderr", "/proc/self/fd/2"),
+];
 
-pub(super) const NONE: Option<&str> = None;
+const UNPRIVILEGED: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
+const INERT: MsFlags = UNPRIVILEGED.union(MsFlags::MS_NOEXEC);
 
 /// Builds the view in the caller's own mount namespace.
 pub(super) fn build(config: &InitConfig, device: Option<&Device>) -> Result<()> {
     // Later mounts of the host propagate into the job, but the job's mounts do not propagate out.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)
         .context("cannot make the job's mounts slaves of the host's")?;
-    let (root, job) = (Path::new(STAGE), config.instance.job);
-    if let (View::Own | View::Served, Some((it, account))) = (&config.view, &config.workspace) {
-        super::workspace::build(root, it, account)?;
+    let (view, job) = (&config.view, config.instance.job);
+    if let (View::Own | View::Served, Some((it, account))) = (view, &config.workspace) {
+        super::workspace::build(Path::new(STAGE), it, account)?;
     }
-    match (&config.view, device) {
-        (View::Own, _) | (View::Served | View::Returned(_) | View::CarriedBack(_), None) => {
-            proc_at(Path::new("/proc"))
+    plan(view, config.sandboxed.as_ref(), config.home, job)?.execute()?;
+    match (view, device) {
+        (View::Own | View::Displaced(_) | View::Tree, _) | (_, None) => Ok(()),
+        (_, Some(it)) => it.tree_serve(job).context("cannot start the holonfs server for the job"),
+    }
+}
+
+fn plan<'a>(view: &'a View, sandbox: Option<&'a Account>, home: u32, job: u32) -> Result<Plan<'a>> {
+    let mut plan = Plan::new(Path::new(STAGE));
+    match view {
+        // The job sees the node's own root, with a `/proc` for its PID namespace.
+        View::Own | View::Served | View::Returned(_) | View::CarriedBack(_) => {
+            plan.root = Path::new("/");
+            plan.at("/proc", [new("proc", INERT, "")]);
         }
-        (View::Served | View::Returned(_) | View::CarriedBack(_), Some(device)) => {
-            proc_at(Path::new("/proc"))?;
-            device.tree_serve(job).context("cannot start the holonfs server for the job")
+        View::Tree => plan.remote(home, job),
+        View::Portable(it) => plan.portable(it, sandbox)?,
+        View::Displaced(it) => plan.displaced(it),
+    }
+    Ok(plan)
+}
+
+fn new<'a>(kind: &'static str, flags: MsFlags, options: &'static str) -> Step<'a> {
+    Mount(kind.into(), kind, flags, options)
+}
+
+fn bind<'a>(source: impl Into<PathBuf>) -> Step<'a> {
+    Attach(source.into(), MsFlags::MS_BIND)
+}
+
+fn bind_all<'a>(source: impl Into<PathBuf>) -> Step<'a> {
+    Attach(source.into(), MsFlags::MS_BIND | MsFlags::MS_REC)
+}
+
+/// This clears the other flags of a bind mount, such as a `noexec` of its source.
+fn only<'a>(flags: MsFlags) -> Step<'a> {
+    Change(MsFlags::MS_REMOUNT | MsFlags::MS_BIND | flags, "")
+}
+
+impl<'a> Plan<'a> {
+    /// Away from its home, a job's root is a holonfs mount of the home's.
+    fn remote(&mut self, home: u32, job: u32) {
+        // Set-ID programs gain their privileges only at home.
+        self.at("/", [Mount(format!("{home}:{job}").into(), FS_TYPE, MsFlags::MS_NOSUID, "")]);
+        // The system view goes between the home's directory and this node's mount, and uses both.
+        for path in ["/proc", "/sys"] {
+            self.at(path, [Mount(below(self.root, path), SYSTEM_VIEW_TYPE, INERT, "")]);
         }
-        (View::Portable(portable), device) => {
-            super::portable::build(root, portable, config.sandboxed.as_ref())?;
-            let served = device.map_or(Ok(()), |device| device.tree_serve(job));
-            served.context("cannot start the holonfs server for the job")
+        self.at("/proc", [new("proc", INERT, "")]);
+        self.at("/sys", [bind_all("/sys")]);
+        // holonfs would open the same drivers, but only after asking the home.
+        for path in STATELESS_DEVICES.map(|name| Path::new("/dev").join(name)) {
+            self.at(&path, [bind(&path)]);
         }
-        (View::Displaced(displaced), _) => super::displaced::build(root, displaced),
-        (View::Tree, _) => by_tree(root, config.home, job).and_then(|()| enter(root)),
+        self.at("/", [Enter]);
+    }
+
+    /// The daemon fills this root with placeholders. The module holds back every path lookup of the
+    /// job, so only the restore helpers see that everything else is missing. It recognizes a
+    /// placeholder by its mount, so the files that the job may go on using have their own mounts.
+    fn displaced(&mut self, job: &'a Displaced) {
+        // The job maps the copies of its programs.
+        self.at("/", [Umask(0o022), bind_all(&job.placeholders), only(UNPRIVILEGED)]);
+        ["/proc", "/dev"].into_iter().for_each(|path| self.at(path, [Directory]));
+        self.at("/proc", [new("proc", INERT, "")]);
+        self.standard_devices();
+        job.nfs.iter().for_each(|nfs| self.nfs(nfs, true));
+        self.enter_with_log(&job.log);
+    }
+
+    /// This root has only what another home can provide too. It is a read-only tmpfs, so a job that
+    /// tries to store data on its home's disk gets an error instead of losing that data later.
+    fn portable(&mut self, job: &'a Portable, sandbox: Option<&'a Account>) -> Result<()> {
+        self.at("/", [Umask(0o022), new("tmpfs", UNPRIVILEGED, "mode=755,size=1m")]);
+        for path in ["/proc", "/sys", "/dev", "/run", "/var"] {
+            self.at(path, [Directory]);
+        }
+        self.at(PRIVATE, [Directory, Mode(0o700)]);
+        self.at(WRITABLE_ROOT, [Directory, bind_all(self.root)]);
+        self.system(sandbox.is_some());
+        self.at("/var/run", [Link("/run")]);
+        self.at("/dev/log", [Link("/run/systemd/journal/dev-log")]);
+        self.temporary(job, sandbox.is_some_and(|it| it.is_tenant))?;
+        self.etc(job, sandbox);
+        if let Some(copies) = &job.copies {
+            // The job maps these files.
+            let flags = UNPRIVILEGED | MsFlags::MS_RDONLY;
+            self.at(COPIES_DIR, [Directory, bind_all(copies), only(flags)]);
+        }
+        let is_on_nfs =
+            |it: &&CarriedMount| job.nfs.iter().any(|nfs| it.path().starts_with(nfs.path()));
+        let (inner, outer): (Vec<_>, Vec<_>) = job.carried.iter().partition(is_on_nfs);
+        outer.iter().for_each(|it| self.at(it.path(), [Carried(it)]));
+        // A copy is still empty, and has no mount points.
+        let is_shown = |nfs: &&NfsMount| !outer.iter().any(|it| nfs.path().starts_with(it.path()));
+        job.nfs.iter().filter(is_shown).for_each(|nfs| self.nfs(nfs, job.arrival.is_some()));
+        inner.iter().for_each(|it| self.at(it.path(), [Carried(it)]));
+        self.enter_with_log(&job.log);
+        // After a move, `sudo` and `su` would trust a copy of `/etc` that may be out of date. The
+        // flag of a process could not be cleared if the job returns.
+        let no_set_id = if job.will_return { NoSuidRecursive } else { NoNewPrivileges };
+        self.at("/", [Change(MsFlags::MS_REC | MsFlags::MS_PRIVATE, ""), no_set_id, ReadOnly]);
+        self.at(MOUNT_TABLE, [SaveMountTable]);
+        Ok(())
+    }
+
+    fn system(&mut self, is_sandboxed: bool) {
+        self.at("/proc", [new("proc", INERT, "")]);
+        if !is_sandboxed {
+            self.at("/sys", [bind_all("/sys")]);
+            self.devices();
+            return SYSTEM.iter().chain(&SERVICES).for_each(|path| self.share(path));
+        }
+        self.devices();
+        for path in SHOWN {
+            let steps = vec![Directories, bind(path), ReadOnly, NoSuidRecursive];
+            self.at(path, [NodeLink, If(NodeHasDirectory, steps)]);
+        }
+        for path in HIDDEN {
+            let empty = new("tmpfs", MsFlags::MS_RDONLY | MsFlags::MS_NODEV, "mode=755");
+            self.at(path, [If(JobHasDirectory, vec![empty])]);
+        }
+        // This lists the names of the account's keys.
+        self.at("/proc/keys", [If(JobHasEntry, vec![bind("/dev/null")])]);
+    }
+
+    /// Gives the job a directory or a symbolic link of this node, if it exists.
+    fn share(&mut self, path: &str) {
+        let steps = vec![Directories, bind_all(path), ReadOnlyRecursive];
+        self.at(path, [NodeLink, If(NodeHasDirectory, steps)]);
+    }
+
+    fn devices(&mut self) {
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
+        self.at("/dev", [new("tmpfs", flags, "mode=755,size=64k")]);
+        self.standard_devices();
+        DEVICE_LINKS.into_iter().for_each(|(path, target)| self.at(path, [Link(target)]));
+        self.at("/dev/shm", [Directory]);
+        let options = "newinstance,ptmxmode=0666,mode=620,gid=5";
+        self.at("/dev/pts", [Directory, new("devpts", flags, options)]);
+        self.at("/dev/mqueue", [Directory, new("mqueue", flags, "")]);
+    }
+
+    fn standard_devices(&mut self) {
+        for name in STATELESS_DEVICES.into_iter().chain(["tty"]) {
+            let path = Path::new("/dev").join(name);
+            self.at(&path, [File, bind(&path)]);
+        }
+    }
+
+    /// No NFS or carried directory may be mounted yet, because users control their content.
+    fn temporary(&mut self, job: &'a Portable, is_tenant: bool) -> Result<()> {
+        for path in &job.scratch.paths {
+            let is_free = !job.nfs.iter().any(|nfs| overlap(path, &nfs.path()));
+            ensure!(is_free, "the scratch directory {} overlaps an NFS mount", path.display());
+        }
+        self.store(&SCRATCH, 0o1777, &job.carried, &job.scratch);
+        if is_tenant {
+            // Its memory limit bounds the tmpfs. A full one would shorten a write or fail a page
+            // fault without a trace.
+            self.at(SCRATCH.path, [Change(MsFlags::MS_REMOUNT | UNPRIVILEGED, "size=100%")]);
+        } else {
+            for (_, place) in SCRATCH.directories {
+                self.at(place, [If(NodeForbidsPrograms, vec![only(INERT)])]);
+            }
+        }
+        Ok(())
+    }
+
+    fn etc(&mut self, job: &Portable, sandbox: Option<&'a Account>) {
+        if job.arrival.is_some() && !job.has_node_etc {
+            match &job.shared_etc {
+                Some(detached) => {
+                    let top = CONFIGURATION.path;
+                    self.at(top, [Directory, Attach(detached.into(), MsFlags::MS_MOVE)]);
+                    for (name, place) in CONFIGURATION.directories {
+                        self.at(place, [Directories, bind_all(below(self.root, top).join(name))]);
+                    }
+                }
+                None => self.store(&CONFIGURATION, 0o755, &[], &Scratch::default()),
+            }
+            self.at("/etc", [ReadOnly]);
+        } else if let Some(account) = sandbox {
+            // It has no mounts below it, so a checkpoint or a move can copy it.
+            let empty = new("tmpfs", UNPRIVILEGED, "mode=755");
+            self.at("/etc", [Directory, empty, SandboxEtc(account), ReadOnly]);
+        } else {
+            self.share("/etc");
+        }
+    }
+
+    fn store(&mut self, store: &Store, mode: u32, carried: &'a [CarriedMount], scratch: &Scratch) {
+        let top = Path::new(store.path);
+        self.at(top, [Directory, new("tmpfs", UNPRIVILEGED, "mode=700")]);
+        for (name, place) in store.directories {
+            self.at(top.join(name), [Directory, Mode(mode)]);
+            self.at(place, [Directories, bind_all(below(self.root, top.join(name)))]);
+            for inside in carried.iter().filter(|it| it.path().starts_with(place)) {
+                self.at(inside.path(), [CarriedPoint(inside)]);
+            }
+        }
+        scratch.paths.iter().chain(&scratch.mount_points).for_each(|it| self.at(it, [Directories]));
+        for (index, path) in scratch.paths.iter().enumerate() {
+            let directory = Path::new(scratch::PARENT).join(index.to_string());
+            self.at(&directory, [Directories, Owner(scratch.uid, scratch.gid)]);
+            self.at(path, [bind_all(below(self.root, directory))]);
+        }
+        if store.path == SCRATCH.path {
+            self.at(MOUNT_TABLE, [File]);
+        }
+        self.at(top.join(STAGING), [Directory]);
+    }
+
+    fn nfs(&mut self, nfs: &'a NfsMount, is_arrival: bool) {
+        self.at(nfs.path(), [if is_arrival { FreshNfs(nfs) } else { Nfs(nfs) }]);
+        if nfs.is_read_only() {
+            self.at(nfs.path(), [ReadOnly]);
+        }
+    }
+
+    /// After a move, the job's processes reopen their log by its path.
+    fn enter_with_log(&mut self, log: &Path) {
+        self.at(log, [LogFile, bind_all(log)]);
+        self.at("/", [Enter]);
     }
 }
 
-fn quiet() -> MsFlags {
-    MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC
-}
-
-pub(super) fn proc_at(path: &Path) -> Result<()> {
-    mount(Some("proc"), path, Some("proc"), quiet(), NONE).context("cannot mount /proc")
-}
-
-fn by_tree(root: &Path, home: u32, job: u32) -> Result<()> {
-    // Set-ID programs gain their privileges only at home.
-    let flags = MsFlags::MS_NOSUID;
-    mount(Some(format!("{home}:{job}").as_str()), root, Some(FS_TYPE), flags, NONE)
-        .context("cannot mount the home's files (holonfs)")?;
-    // The view goes between the home's directory and this node's mount, and uses both.
-    for name in ["proc", "sys"] {
-        let at = root.join(name);
-        mount(Some(&at), &at, Some(SYSTEM_VIEW_TYPE), quiet(), NONE)
-            .with_context(|| format!("cannot mount the view of the home's /{name}"))?;
-    }
-    kernel_places(root)?;
-    // holonfs would open the same drivers, but only after asking the home.
-    STATELESS_DEVICES.iter().try_for_each(|name| bind_device(&root.join("dev"), name))
-}
-
-/// Mounts this node's `/proc`, `/sys` and `/dev` below `root`.
-pub(super) fn own_places(root: &Path) -> Result<()> {
-    kernel_places(root)?;
-    devices(&root.join("dev"))
-}
-
-fn kernel_places(root: &Path) -> Result<()> {
-    proc_at(&root.join("proc"))?;
-    mount(Some("/sys"), &root.join("sys"), NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE)
-        .context("cannot bind-mount /sys")
-}
-
-/// Makes `root` the caller's root directory.
-pub(super) fn enter(root: &Path) -> Result<()> {
-    chdir(root).context("chdir")?;
-    pivot_root(".", ".").context("pivot_root")?;
-    umount2(".", MntFlags::MNT_DETACH).context("cannot detach the old root")?;
-    chdir("/").context("chdir /")
-}
-
-pub(super) fn devices(dev: &Path) -> Result<()> {
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC;
-    mount(Some("tmpfs"), dev, Some("tmpfs"), flags, Some("mode=755,size=64k"))
-        .context("cannot mount /dev")?;
-    standard_devices(dev)?;
-    let links = [
-        ("ptmx", "pts/ptmx"),
-        ("fd", "/proc/self/fd"),
-        ("stdin", "/proc/self/fd/0"),
-        ("stdout", "/proc/self/fd/1"),
-        ("stderr", "/proc/self/fd/2"),
-    ];
-    for (name, target) in links {
-        symlink(target, dev.join(name)).with_context(|| format!("cannot link /dev/{name}"))?;
-    }
-    let mounts =
-        [("pts", "devpts", "newinstance,ptmxmode=0666,mode=620,gid=5"), ("mqueue", "mqueue", "")];
-    // The mount point for the job's `/dev/shm`.
-    fs::create_dir(dev.join("shm")).context("cannot create /dev/shm")?;
-    for (name, kind, data) in mounts {
-        let at = dev.join(name);
-        fs::create_dir(&at).with_context(|| format!("cannot create /dev/{name}"))?;
-        mount(Some(kind), &at, Some(kind), flags, Some(data))
-            .with_context(|| format!("cannot mount /dev/{name}"))?;
-    }
-    Ok(())
-}
-
-/// Bind-mounts this node's stateless devices in the directory `dev`.
-pub(super) fn standard_devices(dev: &Path) -> Result<()> {
-    for name in STATELESS_DEVICES.into_iter().chain(["tty"]) {
-        File::create(dev.join(name)).with_context(|| format!("cannot create /dev/{name}"))?;
-        bind_device(dev, name)?;
-    }
-    Ok(())
-}
-
-fn bind_device(dev: &Path, name: &str) -> Result<()> {
-    mount(Some(&Path::new("/dev").join(name)), &dev.join(name), NONE, MsFlags::MS_BIND, NONE)
-        .with_context(|| format!("cannot bind-mount /dev/{name}"))
-}
+#[cfg(test)]
+pub(crate) mod tests;

@@ -5,7 +5,7 @@
 //! the directories that Holon's own helpers use are refused. Nothing is written to the node's disk.
 
 use super::carried::is_reserved;
-use super::view::{self, NONE};
+use super::plan::{self, NONE};
 use crate::host::rights;
 use crate::host::users::Account;
 use anyhow::{ensure, Context, Result};
@@ -87,7 +87,7 @@ fn show(stage: &Path, source: &Path, target: &Path, account: &Account) -> Result
     bind(&source, &point)?;
     mount(NONE, stage, NONE, MsFlags::MS_PRIVATE, NONE)?;
     match depth {
-        0 => view::enter(stage),
+        0 => plan::enter(stage),
         _ => Ok(mount(Some(stage), &link(&parent), NONE, MsFlags::MS_MOVE, NONE)?),
     }
 }

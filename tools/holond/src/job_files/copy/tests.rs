@@ -3,7 +3,7 @@
 use super::receive::Receiver;
 use super::send::Sender;
 use crate::cluster::record::log_path;
-use crate::init::portable::{self, below, CONFIGURATION, SCRATCH};
+use crate::init::portable::below;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::digest::Cache;
 use nix::mount::{mount, MsFlags};
@@ -30,8 +30,7 @@ fn copy(before: &'static str, between: &'static str) -> Result<u64, Blocked> {
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).expect("private");
         for root in [&source, &target] {
             std::fs::create_dir_all(root.join(".holon")).expect("created");
-            portable::store(root, &SCRATCH, 0o1777, &[]).expect("mounted");
-            portable::store(root, &CONFIGURATION, 0o755, &[]).expect("mounted");
+            crate::init::create_stores(root).expect("mounted");
             sh(root, "mkdir -p var/log/holon; : >var/log/holon/job-3.out");
         }
         let allocate = Box::new(|_: &std::fs::File, _, _| Ok(()));
