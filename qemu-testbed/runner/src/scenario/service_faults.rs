@@ -15,7 +15,8 @@ use crate::support::scenario::{long, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
     prepared(long("service-fault-full", |it| survives(it, &[FULL_DISK, LOST_INTERFACE]))),
-    prepared(long("service-fault-hung", |it| survives(it, &[DEAD_DAEMON, HUNG_DISK]))),
+    prepared(long("service-fault-daemon", |it| survives(it, &[DEAD_DAEMON]))),
+    prepared(long("service-fault-hung", |it| survives(it, &[HUNG_DISK]))),
     prepared(long("service-fault-absent", |it| survives(it, &[LONG_ABSENCE]))),
     prepared(long("service-fault-standby", |it| survives(it, &[HUNG_STANDBY]))),
     prepared(long("service-fault-power", |it| survives(it, &[RESTORED_DISK, POWER_CUT]))),
