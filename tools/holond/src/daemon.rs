@@ -298,10 +298,23 @@ pub(crate) mod tests {
         daemon
     }
 
+    /// The text of each of this crate's source files.
+    fn sources() -> Vec<String> {
+        let (mut todo, mut texts) =
+            (vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")], vec![]);
+        while let Some(path) = todo.pop() {
+            match fs::read_dir(&path) {
+                Ok(entries) => todo.extend(entries.map(|entry| entry.expect("an entry").path())),
+                Err(_) => texts.push(fs::read_to_string(&path).expect("a source file")),
+            }
+        }
+        texts
+    }
+
     #[test]
     fn every_request_has_a_handler_and_a_unique_name() {
         let mut declared = Vec::new();
-        for (_, text) in crate::structure_tests::sources() {
+        for text in sources() {
             let name =
                 |line: &str| Some(line.strip_prefix("request!(")?.split(' ').next()?.to_owned());
             declared.extend(text.lines().filter_map(name));

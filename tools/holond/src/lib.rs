@@ -4,19 +4,24 @@
 //! `clusterctl` on a Unix socket, and exchanges RPCs with the other daemons over the module's
 //! transport. The mechanisms (migration, remote memory and holonfs) are in the module.
 //!
-//! Each module below may use only those after it, which a unit test checks. A module with state
+//! Each module below may use only those after it, which `cargo xtask check` verifies. A module with state
 //! keeps it in a handle, and its functions take that handle or one from further down.
 //!
 //! | module | handle | subject |
 //! |---|---|---|
 //! | `daemon` | `Daemon` | startup, wiring, the module's events, periodic work |
-//! | `api` | `Api` | the socket of `clusterctl` |
+//! | `server` | `Api` | the socket of `clusterctl` |
 //! | `join` | `Members` | tokens, and changes of the list of nodes |
 //! | `metrics` | | the HTTP endpoint for Prometheus |
-//! | `notify` | | events of services, and the administrator's hook |
 //! | `lifecycle` | | shutdown of the machine, removal of Holon |
-//! | `sched` | `Placement`, `Balance`, `Drains` | exec placement, load balancing, drains |
-//! | `relocate` | `Relocator` | moving the home of a job |
+//! | `balance` | `Balance`, `Placement`, `Services` | where processes, programs and services run |
+//! | `drain` | `Drains` | emptying this node |
+//! | `lending` | `Lending` | jobs that run on other people's machines, from both sides |
+//! | `home_move` | `HomeMoves` | moving the home of a job |
+//! | `checkpoint` | `Checkpoints` | saving and restoring jobs, replicas, tandem |
+//! | `transfer` | `Transfers` | the steps that moves and checkpoints share |
+//! | `job_files` | `JobFiles` | the files and kernel objects that go with a job |
+//! | `service` | `Supervision` | the runs, health, updates and events of services |
 //! | `migrate` | `Migrator` | finding, inspecting and migrating process trees |
 //! | `attach` | | clients of running jobs |
 //! | `swap` | `Swap` | remote memory |
@@ -26,7 +31,7 @@
 //! | `cluster` | `Cluster` | the state that nodes agree on, and calls to other nodes |
 //! | `rpc` | | typed requests and their transport |
 //! | `node` | `Node` | this node's configuration, module and event log |
-//! | `init`, `restore` | | PID 1 of a job, and the helper that restores a process |
+//! | `init`, `restore_helper` | | PID 1 of a job, and the helper that restores a process |
 //! | `kernel`, `wireguard`, `config` | | `/dev/holon`, the tunnel, `nodes.toml` |
 //! | `host` | | `/proc`, cgroups, users, systemd, threads |
 
@@ -58,8 +63,6 @@ pub mod restore_helper;
 mod rpc;
 mod server;
 mod service;
-#[cfg(test)]
-mod structure_tests;
 mod swap;
 mod trace;
 mod transfer;

@@ -11,7 +11,6 @@ use crate::job::lifecycle::{exec, login, other_user};
 use crate::job::stdio::session::Client;
 use crate::job::{namespaces, Jobs};
 use crate::rpc::{CallError, ACTION_TIME};
-use crate::service::commands;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, RunSpec};
 use holon_api::service::Setting;
@@ -84,9 +83,6 @@ pub(crate) fn serve(
     (caller, account): (Caller, Account),
     mut fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
-    if spec.service.is_some() {
-        return commands::serve(jobs, connection, spec, (caller.uid, account));
-    }
     if caller.uid != account.uid {
         other_user::withhold_terminal(&mut fds);
     }

@@ -20,5 +20,5 @@ fn hexadecimal(text: &str) -> Result<u64, std::num::ParseIntError> {
 
 fn main() {
     let args = Args::parse();
-    holond::restore::run_at_home(args.image, args.fd)
+    holond::restore_helper::run_at_home(args.image, args.fd)
 }

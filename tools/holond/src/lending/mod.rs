@@ -9,7 +9,6 @@ use crate::cluster::Cluster;
 use crate::job::Jobs;
 use crate::job_files::JobFiles;
 use crate::node::Node;
-use crate::transfer::Transfers;
 use std::sync::Arc;
 
 /// The jobs that this node has sent to lenders, and those that it runs as a lender.
@@ -18,7 +17,6 @@ pub(crate) struct Lending {
     cluster: Arc<Cluster>,
     jobs: Arc<Jobs>,
     files: Arc<JobFiles>,
-    transfers: Arc<Transfers>,
     checkpoints: Arc<Checkpoints>,
     loans: borrower::Loans,
     tenants: lender::Tenants,
@@ -31,7 +29,6 @@ impl Lending {
             cluster: checkpoints.cluster.clone(),
             jobs: checkpoints.jobs.clone(),
             files: checkpoints.files.clone(),
-            transfers: checkpoints.transfers.clone(),
             checkpoints: checkpoints.clone(),
             loans: Default::default(),
             tenants: Default::default(),

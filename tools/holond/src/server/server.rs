@@ -89,6 +89,10 @@ fn answer(
         }
         Request::Run(mut spec) => {
             let account = run::account_of(&api.jobs, connection, caller, &mut spec)?;
+            if spec.service.is_some() {
+                let user = (caller.uid, account);
+                return crate::service::commands::serve(&api.jobs, connection, *spec, user);
+            }
             return run::serve(&api.jobs, connection, *spec, (caller, account), fds);
         }
         Request::Attach(back) => return reattach::serve(&api.jobs, connection, caller, back, fds),

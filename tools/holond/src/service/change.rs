@@ -1,12 +1,11 @@
 //! Updates services and ends them for good. The home makes each change. If it does not answer, the
 //! lowest node that does takes its place, so that two changes never start from the same record.
 
-use super::control::{control, ControlService};
 use super::runs;
+use super::settings::{amend, apply, compare, note_update, Updated, HELD_KEYS};
 use crate::cluster::agreement;
 use crate::cluster::failover::{evidence, siting, takeover};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::requests::UpdateJobs;
 use crate::cluster::service::check_paths;
 use crate::host::tasks;
 use crate::host::users::Account;
@@ -14,19 +13,13 @@ use crate::job::lifecycle::{end, quota, rivals, start};
 use crate::job::Jobs;
 use crate::rpc::{request, Request, ACTION_TIME};
 use holon_api::request::RunSpec;
-use holon_api::service::{Health, Mode, Setting};
+use holon_api::service::Setting;
 use holon_api::{ApiError, Code};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const RETRY_TIME: Duration = Duration::from_millis(250);
-/// Exceeds the number of changes that a home makes to a record between being cut off and fencing
-/// the run. Its record must not supersede what another node has changed meanwhile.
-const REVISION_LEAD: u32 = 1 << 12;
-/// The keys that describe what a run holds, so that their change cannot wait for its end.
-const HELD_KEYS: [&str; 4] = ["uid", "addr", "volume", "scratch"];
 
 /// Replaces the settings of a service. The reply is `None` while it is starting or moving.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -39,45 +32,6 @@ pub(crate) struct UpdateService {
     pub(crate) basis: Option<u32>,
 }
 request!(UpdateService => Option<Updated>);
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Updated {
-    /// The keys whose values have changed.
-    pub(crate) keys: Vec<String>,
-    pub(crate) needs_restart: bool,
-    /// The run and the revision of the first record with the new settings.
-    pub(crate) since: (u32, u32),
-    /// Whether a majority has stored that record.
-    pub(crate) is_stored: bool,
-    /// The version of the settings in that record, and its mode.
-    pub(crate) version: u32,
-    pub(crate) mode: Mode,
-    /// Whether nothing was changed, because another update has come first.
-    pub(crate) is_outdated: bool,
-}
-
-impl Updated {
-    /// Adds the reply to a further attempt, which does not see what the earlier ones have changed.
-    pub(super) fn add(&mut self, mut next: Self) {
-        next.keys.retain(|key| !self.has(key));
-        self.keys.append(&mut next.keys);
-        next.needs_restart |= self.needs_restart;
-        *self = Self { keys: std::mem::take(&mut self.keys), ..next };
-    }
-
-    fn has(&self, key: &str) -> bool {
-        self.keys.iter().any(|it| it == key)
-    }
-
-    /// Has a majority store the changed record, and completes the reply.
-    pub(super) fn store(self, jobs: &Jobs, record: &JobRecord) -> Self {
-        let service = record.service.as_deref();
-        let (version, mode) = service.map(|it| (it.history.version, it.mode)).unwrap_or_default();
-        let is_stored = takeover::is_accepted(&jobs.cluster, record);
-        Self { since: (record.restarts, record.revision), is_stored, version, mode, ..self }
-    }
-}
 
 /// Keeps a service from being restarted. The reply says whether a majority has stored that, and is
 /// `None` while it is starting or moving.
@@ -93,7 +47,6 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     handlers
         .add(jobs, |jobs, request: UpdateService, envelope| update(jobs, request, envelope.from));
     handlers.add(jobs, |jobs, StopService { job }, _| Ok(stop(jobs, job)));
-    handlers.add(jobs, |jobs, request: ControlService, _| control(jobs, &request));
 }
 
 /// The node that changes the record of a service with this home.
@@ -180,25 +133,6 @@ pub(super) fn require_quorum(jobs: &Jobs) -> Result<(), ApiError> {
         true => Ok(()),
         false => Err(start::cant("there is no quorum").fix("see `clusterctl status`")),
     }
-}
-
-/// Changes a record, unless it has changed since it was `seen`.
-pub(super) fn amend(
-    jobs: &Jobs,
-    seen: &JobRecord,
-    change: impl FnOnce(&mut JobRecord),
-) -> Option<JobRecord> {
-    let mut state = jobs.cluster.state();
-    state.jobs.get(seen.job).filter(|now| *now == seen)?;
-    let record = state.jobs.change(seen.job, |it| {
-        if it.home != jobs.node.own() {
-            it.revision = it.revision.saturating_add(REVISION_LEAD);
-        }
-        change(it);
-    })?;
-    drop(state);
-    jobs.cluster.broadcast(UpdateJobs { records: vec![record.clone()] });
-    Some(record)
 }
 
 pub(super) fn stop(jobs: &Arc<Jobs>, job: u32) -> Option<bool> {
@@ -296,66 +230,4 @@ fn check_update(jobs: &Jobs, new: &JobRecord, from: u32) -> Result<(), ApiError>
     }
     let stranger = new.account.stranger(&jobs.node.config.name(from), jobs.node.name());
     stranger.map_or(Ok(()), |why| Err(start::cant(why).about(Setting::Uid)))
-}
-
-/// Prepares a record for [`apply`]. Settings that can make a run fail are untried from now on.
-pub(super) fn note_update(record: &mut JobRecord, updated: &Updated, may_roll_back: bool) {
-    if updated.needs_restart || updated.has("health") {
-        let fallback = record.fallback().filter(|_| may_roll_back);
-        record.change_service(|it| (it.history.is_untried, it.history.fallback) = (true, fallback));
-    }
-}
-
-/// What differs between the settings of two services.
-pub(super) fn compare(old: &JobRecord, new: &JobRecord) -> Option<Updated> {
-    let (old_run, new_run) = (old.spec.as_deref()?, new.spec.as_deref()?);
-    let (before, after) = (old_run.service.as_ref()?, new_run.service.as_ref()?);
-    let groups = |it: &Account| it.groups.iter().copied().chain([it.gid]).collect::<BTreeSet<_>>();
-    let at_start = [
-        ("command", old_run.argv != new_run.argv),
-        ("uid", old.account.uid != new.account.uid),
-        ("groups", groups(&old.account) != groups(&new.account)),
-        ("cwd", old_run.cwd != new_run.cwd),
-        ("env", old_run.env != new_run.env),
-        ("addr", old.addresses != new.addresses),
-        ("volume", before.volumes != after.volumes),
-        ("scratch", before.scratch != after.scratch),
-        ("memory", old.resources.memory_bytes != new.resources.memory_bytes),
-        ("cpus", old.resources.cpu_percent != new.resources.cpu_percent),
-    ];
-    let at_once = [
-        ("restart", before.policy != after.policy),
-        ("health", before.health != after.health),
-        ("weight", before.weight != after.weight),
-        ("balance", old_run.balance != new_run.balance),
-        ("stop_timeout", before.stop_timeout_ms != after.stop_timeout_ms),
-        ("reset_connections", old.reset_connections != new.reset_connections),
-        ("after", before.after != after.after),
-        ("with", before.with != after.with),
-        ("apart", before.apart != after.apart),
-    ];
-    let keys = at_start.iter().chain(&at_once).filter(|it| it.1).map(|it| it.0.into()).collect();
-    Some(Updated { keys, needs_restart: at_start.iter().any(|it| it.1), ..Updated::default() })
-}
-
-/// Gives a record the settings of `new`.
-pub(super) fn apply(record: &mut JobRecord, new: JobRecord, updated: &Updated) {
-    let Some(fresh) = new.service.filter(|_| !updated.keys.is_empty()) else { return };
-    record.change_service(|service| {
-        service.settings = fresh.settings;
-        service.history.version = service.history.version.wrapping_add(1);
-        service.needs_restart |= updated.needs_restart && service.mode == Mode::Maintenance;
-        service.forget_failures();
-        service.repeatable_run.take_if(|_| updated.needs_restart);
-        service.stays |= updated.needs_restart;
-        service.measured.take_if(|_| updated.has("command") || updated.has("weight"));
-        if updated.has("health") {
-            service.health = Health::Starting;
-        }
-    });
-    // A new check is a new command, which must not get more privileges than its sender has.
-    (record.account, record.login_uid, record.limits) = (new.account, new.login_uid, new.limits);
-    (record.spec, record.command) = (new.spec, new.command);
-    (record.addresses, record.resources) = (new.addresses, new.resources);
-    record.reset_connections = new.reset_connections;
 }

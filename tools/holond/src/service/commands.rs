@@ -2,8 +2,9 @@
 
 mod outcome;
 
-use super::change::{ask_until_stored, UpdateService, Updated};
+use super::change::{ask_until_stored, UpdateService};
 use super::control::ControlService;
+use super::settings::Updated;
 use super::{check_claims, check_relations, prepare};
 use crate::attach::requests::StartJob;
 use crate::attach::run::{home_named, not_started};

@@ -1,7 +1,8 @@
 //! Stops, starts and restarts services, and begins and ends their maintenance.
 
-use super::change::{amend, is_changeable, is_homeless, require_quorum, Updated};
+use super::change::{is_changeable, is_homeless, require_quorum};
 use super::runs;
+use super::settings::{amend, Updated};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::job::lifecycle::start::cant;
 use crate::job::Jobs;
@@ -22,6 +23,10 @@ pub(crate) struct ControlService {
     pub(crate) ends_run: Option<u32>,
 }
 request!(ControlService => Option<Updated>);
+
+pub(super) fn register(jobs: &Arc<Jobs>) {
+    jobs.cluster.handlers.add(jobs, |jobs, request: ControlService, _| control(jobs, &request));
+}
 
 pub(super) fn control(
     jobs: &Arc<Jobs>,

@@ -7,6 +7,7 @@ pub(crate) mod control;
 mod health;
 pub(crate) mod notify;
 mod runs;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod trial;
@@ -34,6 +35,7 @@ impl Supervision {
         let services = Arc::new(Self { jobs: jobs.clone(), watches: Default::default() });
         jobs.set_supervisor(services.clone());
         change::register(jobs);
+        control::register(jobs);
         services
     }
 

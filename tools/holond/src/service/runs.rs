@@ -1,6 +1,6 @@
 //! Begins and ends the runs of a service on its home. A takeover starts the next one.
 
-use super::trial;
+use super::settings;
 use crate::cluster::agreement;
 use crate::cluster::failover::takeover;
 use crate::cluster::record::{JobRecord, JobState};
@@ -99,7 +99,7 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
         std::thread::sleep(POLL_TIME);
     }
     send(libc::SIGKILL);
-    let is_rolled_back = current().is_some() && trial::roll_back(jobs, job);
+    let is_rolled_back = current().is_some() && settings::roll_back(jobs, job);
     let is_drained = || jobs.cluster.state().cordons.is_drained(jobs.node.own());
     while current().is_some_and(|it| began.elapsed() < it.back_off()) && !is_drained() {
         std::thread::sleep(POLL_TIME);

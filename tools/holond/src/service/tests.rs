@@ -1,6 +1,6 @@
 //! Tests of what becomes of a service's record.
 
-use super::{change, control, health, runs, trial};
+use super::{change, control, health, runs, settings, trial};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::service::{is_held, Service, Verdict};
 use crate::job::lifecycle::{end, start};
@@ -102,8 +102,8 @@ fn an_update_restarts_only_if_it_has_to() {
     let (jobs, mut record) = running(Policy::Always);
     let mut update = |address| {
         let new = service(&jobs, Policy::OnFailure, address);
-        let updated = change::compare(&record, &new).expect("services");
-        change::apply(&mut record, new, &updated);
+        let updated = settings::compare(&record, &new).expect("services");
+        settings::apply(&mut record, new, &updated);
         (updated.keys.join(" "), updated.needs_restart)
     };
     assert_eq!(update("192.0.2.7/24"), ("restart".into(), false));
@@ -129,8 +129,11 @@ fn a_repeated_update_reports_what_its_first_attempt_has_changed() {
     let (_, old) = running(Policy::Always);
     let mut new = old.clone();
     new.account.groups.push(4711);
-    let mut all = change::compare(&old, &new).expect("services");
-    all.add(change::Updated { is_stored: true, ..change::compare(&new, &new).expect("services") });
+    let mut all = settings::compare(&old, &new).expect("services");
+    all.add(settings::Updated {
+        is_stored: true,
+        ..settings::compare(&new, &new).expect("services")
+    });
     assert_eq!(all.keys, ["groups"]);
     assert!(all.needs_restart && all.is_stored);
 }
@@ -183,9 +186,9 @@ fn update_to(jobs: &Jobs, cwd: &str, may_roll_back: bool) -> JobRecord {
     let mut new = service(jobs, Policy::Always, "192.0.2.7/24");
     new.spec.as_mut().expect("a command").cwd = cwd.into();
     let change = |it: &mut JobRecord| {
-        let updated = change::compare(it, &new).expect("services");
-        change::note_update(it, &updated, may_roll_back);
-        change::apply(it, new, &updated);
+        let updated = settings::compare(it, &new).expect("services");
+        settings::note_update(it, &updated, may_roll_back);
+        settings::apply(it, new, &updated);
         (it.restarts, it.state, it.main_pid) = (it.restarts + 1, JobState::Running, PID);
     };
     jobs.cluster.change_job(JOB, change).expect("ours")
@@ -299,9 +302,9 @@ fn a_change_by_another_node_outlasts_what_the_cut_off_home_has_recorded() {
     let (jobs, record) = running(Policy::Always);
     let elsewhere = JobRecord { home: 1, restarts: 1, state: JobState::Fenced, ..record };
     jobs.cluster.state().jobs.merge(elsewhere.clone());
-    let changed = change::amend(&jobs, &elsewhere, |_| ()).expect("unchanged");
+    let changed = settings::amend(&jobs, &elsewhere, |_| ()).expect("unchanged");
     assert!(changed.is_newer_than(&JobRecord { revision: 20, ..elsewhere.clone() }));
-    assert_eq!(change::amend(&jobs, &elsewhere, |_| ()), None, "a rival change");
+    assert_eq!(settings::amend(&jobs, &elsewhere, |_| ()), None, "a rival change");
 }
 
 #[test]

@@ -1,14 +1,11 @@
 //! Decides whether new settings stay. The record has all that this needs, so whichever node is the
 //! service's home does it, and no client takes part.
 
-use super::change::{amend, apply, compare};
-use super::check_claims;
+use super::settings::amend;
 use crate::cluster::record::JobRecord;
 use crate::cluster::service::Service;
 use crate::host::tasks;
-use crate::job::lifecycle::start;
 use crate::job::Jobs;
-use holon_api::Code;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,39 +44,4 @@ pub(super) fn pass(jobs: &Jobs, seen: &JobRecord) {
         let keep = |it: &mut Service| (it.history.is_untried, it.history.fallback) = (false, None);
         amend(jobs, &now, |it| it.change_service(keep));
     }
-}
-
-/// Returns to the last settings that have worked, if those on trial have failed, and says whether
-/// it has. The caller is ending the run. The claim of the next one stores the change.
-pub(super) fn roll_back(jobs: &Jobs, job: u32) -> bool {
-    let Some(seen) = jobs.cluster.job(job).filter(|it| it.home == jobs.node.own()) else {
-        return false;
-    };
-    let service = seen.live_service().filter(|it| it.failures > 0 && !it.is_stopping);
-    let Some(fallback) = service.and_then(|it| it.history.fallback.as_deref()) else {
-        return false;
-    };
-    let mut old = start::record(jobs, job, &fallback.spec, &fallback.account);
-    (old.started, old.home) = (seen.started.clone(), seen.home);
-    // Another job may have taken an address or a volume that the update has given up.
-    let is_same = (&old.addresses, old.volumes(), old.account.uid)
-        == (&seen.addresses, seen.volumes(), seen.account.uid);
-    if let Some(Err(error)) = (!is_same).then(|| check_claims(jobs, &old)) {
-        log::warn!("job {job}: cannot roll its update back: {}", error.why);
-        // If only the log was unavailable, the next failure causes another attempt.
-        if error.code != Code::Failure {
-            amend(jobs, &seen, |it| it.change_service(|it| it.history.fallback = None));
-        }
-        return false;
-    }
-    let updated = compare(&seen, &old).unwrap_or_default();
-    let undo = |record: &mut JobRecord| {
-        apply(record, old, &updated);
-        record.change_service(|it| {
-            let why = it.last_failure.clone().unwrap_or_default();
-            it.history.undone = Some((fallback.version + 1..it.history.version, why));
-            (it.history.is_untried, it.history.fallback) = (false, None);
-        });
-    };
-    amend(jobs, &seen, undo).is_some()
 }

@@ -12,15 +12,17 @@ pub(super) struct Graph<'a> {
 }
 
 impl<'a> Graph<'a> {
-    /// Reads the files below `root`, except for the crate root.
+    /// Reads the files below `root`, except for crate roots and tests.
     pub(super) fn new(files: &'a [File], root: &str) -> Self {
         let named = files.iter().filter_map(|file| {
             let name = file.path.strip_prefix(root)?.strip_suffix(".rs")?.trim_end_matches("/mod");
-            (name != "lib").then_some((name, file))
+            let is_root = ["lib", "main"].contains(&name) || name.starts_with("bin/");
+            (!is_root && !name.split('/').any(|it| it.ends_with("tests"))).then_some((name, file))
         });
         let mut graph = Self { files: named.collect(), edges: BTreeSet::new() };
         for (&from, file) in &graph.files {
-            let paths = paths::find(file.text().unwrap_or_default());
+            let code = file.text().and_then(|text| text.split("mod tests {").next());
+            let paths = paths::find(code.unwrap_or_default());
             let used = graph.used_by(from, &paths).into_iter().filter(|to| *to != from);
             graph.edges.extend(used.map(|to| (from, to)));
         }

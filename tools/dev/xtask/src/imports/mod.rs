@@ -1,4 +1,4 @@
-//! Checks the layers inside the kernel module: imports point down, and no cycle crosses a folder.
+//! Checks the layers inside the kernel module and `holond`: imports point down.
 
 mod graph;
 mod order;
@@ -11,30 +11,44 @@ use graph::Graph;
 use crate::tree::File;
 use crate::Offence;
 
-const ROOT: &str = "kernel-mod/src/";
 const ORDER: &str = "tools/dev/xtask/src/imports/order.rs";
 
-/// Checks the module's files among `files`.
+/// The rules for the imports within one crate.
+struct Rules<'a> {
+    root: &'a str,
+    /// Folders and their modules. Each module may use only those after it.
+    layers: &'a [(&'a str, &'a [&'a str])],
+    /// The imports that may point up.
+    exceptions: &'a [(&'a str, &'a str)],
+    /// Whether a cycle must stay in one folder. It cannot where subfolders use their parent's state.
+    confines_cycles: bool,
+}
+
+/// Checks the files of both crates among `files`.
 pub fn check(files: &[File]) -> Vec<Offence> {
-    check_against(files, order::LAYERS, order::EXCEPTIONS)
+    order::CRATES.iter().flat_map(|rules| check_against(files, rules)).collect()
 }
 
-/// The import cycles that remain without the listed exceptions, largest first, one per line.
+/// The import cycles that remain without the listed exceptions, one per line, and in each crate the
+/// largest first.
 pub fn cycles(files: &[File]) -> String {
-    let mut graph = Graph::new(files, ROOT);
-    graph.edges.retain(|edge| !order::EXCEPTIONS.contains(edge));
-    let mut cycles = Vec::from_iter(graph.cycles());
-    cycles.sort_by_key(|cycle| std::cmp::Reverse(cycle.len()));
-    let total = graph.files.len();
-    cycles.iter().map(|it| format!("{} of {total} files: {}\n", it.len(), it.join(" "))).collect()
+    let mut lines = String::new();
+    for rules in order::CRATES {
+        let mut graph = Graph::new(files, rules.root);
+        graph.edges.retain(|edge| !rules.exceptions.contains(edge));
+        let mut cycles = Vec::from_iter(graph.cycles());
+        cycles.sort_by_key(|cycle| std::cmp::Reverse(cycle.len()));
+        let (total, root) = (graph.files.len(), rules.root);
+        let line =
+            |it: &Vec<_>| format!("{} of {total} files in {root}: {}\n", it.len(), it.join(" "));
+        lines.extend(cycles.iter().map(line));
+    }
+    lines
 }
 
-fn check_against<'a>(
-    files: &'a [File],
-    layers: &[(&str, &[&str])],
-    exceptions: &[(&'a str, &'a str)],
-) -> Vec<Offence> {
-    let mut graph = Graph::new(files, ROOT);
+fn check_against<'a>(files: &'a [File], rules: &Rules<'a>) -> Vec<Offence> {
+    let Rules { root, layers, exceptions, confines_cycles } = *rules;
+    let mut graph = Graph::new(files, root);
     let mut offences = Vec::new();
     let mut push = |path: &str, what| offences.push(Offence { path: path.into(), line: 0, what });
     for (from, to) in exceptions.iter().filter(|edge| !graph.edges.remove(edge)) {
@@ -57,7 +71,7 @@ fn check_against<'a>(
             !points_up
         });
     }
-    for cycle in graph.cycles() {
+    for cycle in confines_cycles.then(|| graph.cycles()).into_iter().flatten() {
         let edges = graph.edges.iter().filter(|(a, b)| cycle.contains(a) && cycle.contains(b));
         for (from, to) in edges.filter(|(from, to)| graph.folder(from) != graph.folder(to)) {
             push(&graph.files[from].path, format!("uses {to} in a cycle that crosses folders"));

@@ -1,7 +1,23 @@
-//! The layers of `kernel-mod/src`, which `docs/internals/architecture.md` describes.
+//! The layers of the module and of `holond`, which `docs/internals/architecture.md` describes.
 
-/// Folders and their modules. Each module may use only those after it.
-pub(super) const LAYERS: &[(&str, &[&str])] = &[
+use super::Rules;
+
+pub(super) const CRATES: &[Rules<'_>] = &[
+    Rules {
+        root: "kernel-mod/src/",
+        layers: MODULE,
+        exceptions: MODULE_EXCEPTIONS,
+        confines_cycles: true,
+    },
+    Rules {
+        root: "tools/holond/src/",
+        layers: DAEMON,
+        exceptions: DAEMON_EXCEPTIONS,
+        confines_cycles: false,
+    },
+];
+
+const MODULE: &[(&str, &[&str])] = &[
     (
         "",
         &[
@@ -42,9 +58,18 @@ pub(super) const LAYERS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The imports that may point up, each with its reason.
-pub(super) const EXCEPTIONS: &[(&str, &str)] = &[
+const MODULE_EXCEPTIONS: &[(&str, &str)] = &[
     // The registry lists every subsystem. Lower layers deliver messages, page faults and other
     // events through it without knowing the receiver.
     ("base/subsystem", "subsystems"),
+];
+
+const DAEMON: &[(&str, &[&str])] = &[];
+
+const DAEMON_EXCEPTIONS: &[(&str, &str)] = &[
+    // The configuration contains WireGuard's key and network types.
+    ("config", "wireguard"),
+    ("config/parse", "wireguard"),
+    // `holond check` asks whether the module is loaded.
+    ("config/check", "kernel/module"),
 ];

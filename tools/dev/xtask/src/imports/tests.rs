@@ -1,9 +1,11 @@
 use super::*;
 
 fn offences(sources: &[(&str, &str)], exceptions: &[(&str, &str)]) -> Vec<String> {
-    let file = |(name, text): &(&str, &str)| File::new(&format!("{ROOT}{name}.rs"), text);
+    let file = |(name, text): &(&str, &str)| File::new(&format!("src/{name}.rs"), text);
     let files: Vec<_> = sources.iter().map(file).collect();
-    let found = check_against(&files, &[("", &["high", "low"])], exceptions);
+    let layers: &[(&str, &[&str])] = &[("", &["high", "low"])];
+    let rules = Rules { root: "src/", layers, exceptions, confines_cycles: true };
+    let found = check_against(&files, &rules);
     found.into_iter().map(|offence| offence.what).collect()
 }
 
@@ -12,6 +14,12 @@ fn an_import_that_points_up_needs_an_exception() {
     let sources = [("high", "use crate::low;"), ("low/mod", "fn f() { super::high::g() }")];
     assert_eq!(offences(&sources, &[]), ["uses high, which is in a higher layer"]);
     assert!(offences(&sources, &[("low", "high")]).is_empty());
+}
+
+#[test]
+fn tests_may_use_any_layer() {
+    let inline = ("low", "mod tests { use crate::high::f; }");
+    assert!(offences(&[("high", ""), inline, ("low/tests", "use crate::high;")], &[]).is_empty());
 }
 
 #[test]

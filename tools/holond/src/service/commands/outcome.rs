@@ -4,8 +4,9 @@
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::service::{waits_for, Service, Verdict};
 use crate::job::Jobs;
-use crate::service::change::{ask_until_stored, Updated};
+use crate::service::change::ask_until_stored;
 use crate::service::control::ControlService;
+use crate::service::settings::Updated;
 use crossbeam_channel::Receiver;
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
