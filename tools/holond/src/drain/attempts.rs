@@ -1,6 +1,6 @@
-//! Remembers the attempts of a drain, so that the next plan does not repeat those that failed.
+//! The fates that a drain plans for processes, and its attempts, so that the next plan does not
+//! repeat those that failed.
 
-use super::plan::{Fate, Item};
 use holon_api::rows::{Blocked, ProcessRow};
 use holon_api::ProcessId;
 use std::collections::{HashMap, HashSet};
@@ -8,6 +8,28 @@ use std::collections::{HashMap, HashSet};
 /// The most nodes that one tree is offered to. If the cause lies in the tree, every attempt fails
 /// in the same way, and takes time.
 const TARGETS_MAX: usize = 4;
+
+/// What the plan does with a process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    /// It moves to this slot.
+    Moves(u32),
+    /// It moves with this ancestor.
+    With(ProcessId),
+    /// It cannot move, for this reason.
+    Blocked(String),
+}
+
+/// One process on the drained node, with its planned fate.
+#[derive(Clone, Debug)]
+pub(crate) struct Item {
+    /// The process.
+    pub(crate) row: ProcessRow,
+    /// What the plan does with it.
+    pub(crate) fate: Fate,
+    /// Its blocker concerns the whole tree, and is no longer reported once a subtree has left.
+    pub(crate) is_kept_as_tree: bool,
+}
 
 /// The result of moving one process tree.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,8 @@
 //! for those who watch it.
 
 use super::observer::Observer;
-use super::{announce_cordon, note, procedure};
+use super::procedure::{self, Order};
+use super::{announce_cordon, note};
 use crate::cluster::table::store;
 use crate::host::tasks;
 use crate::job::Jobs;
@@ -13,7 +14,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 /// A drain in progress is stored here for the next daemon. A reboot ends it, but not the cordon.
 const DIR: &str = "/run/holon";
@@ -24,28 +25,6 @@ const WATCH_TIME: Duration = Duration::from_secs(1);
 const REPLIES_MAX: usize = 50_000;
 /// The most replies in one [`Update`].
 const UPDATE_LEN_MAX: usize = 256;
-const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-
-/// What a drain is to do.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Order {
-    pub(super) spec: DrainSpec,
-    pub(super) began: SystemTime,
-}
-
-impl Order {
-    fn new(spec: DrainSpec) -> Self {
-        Self { spec, began: SystemTime::now() }
-    }
-
-    pub(super) fn elapsed(&self) -> Duration {
-        self.began.elapsed().unwrap_or_default()
-    }
-
-    pub(super) fn time_left(&self) -> Duration {
-        Duration::from_millis(self.spec.timeout_ms).min(TIMEOUT_MAX).saturating_sub(self.elapsed())
-    }
-}
 
 #[derive(Default)]
 struct State {

@@ -2,23 +2,13 @@
 //! It performs no I/O.
 
 use super::attempts::Attempts;
+pub(super) use super::attempts::{Fate, Item};
 use crate::cluster::nodes::load::{self, NodeInfo};
 use holon_api::rows::{Blocked, ProcessRow, Remaining};
 use holon_api::{ProcessId, ProcessState};
 use sched_migrate::eligible::{Reason, Reasons};
 use std::collections::HashMap;
 use std::time::Duration;
-
-/// What the plan does with a process.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
-    /// It moves to this slot.
-    Moves(u32),
-    /// It moves with this ancestor.
-    With(ProcessId),
-    /// It cannot move, for this reason.
-    Blocked(String),
-}
 
 /// Why a process tree cannot leave the node.
 #[derive(Clone, Debug)]
@@ -41,17 +31,6 @@ impl Obstacle {
             .into_iter()
             .any(|reason| self.reasons.contains(reason))
     }
-}
-
-/// One process on the drained node, with its planned fate.
-#[derive(Clone, Debug)]
-pub(crate) struct Item {
-    /// The process.
-    pub(crate) row: ProcessRow,
-    /// What the plan does with it.
-    pub(crate) fate: Fate,
-    /// Its blocker concerns the whole tree, and is no longer reported once a subtree has left.
-    pub(crate) is_kept_as_tree: bool,
 }
 
 /// A possible target node.

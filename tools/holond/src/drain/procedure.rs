@@ -3,7 +3,6 @@
 use super::attempts;
 use super::homes::{self, Home, Ways};
 use super::observer::{Nobody, Observer};
-use super::operation::Order;
 use super::plan::{self, Fate, Item};
 use super::run::Drain;
 use super::{force, loans, note, quorum, results};
@@ -11,18 +10,42 @@ use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::home_move::returns;
 use crate::job::Jobs;
-use holon_api::request::Reply;
+use holon_api::request::{DrainSpec, Reply};
 use holon_api::rows::{Blocked, DrainResult, JobFate, JobOutcome, Remaining};
 use holon_api::{ApiError, EventKind, API_VERSION};
 use holon_uapi::proc::ROLE_SURROGATE;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 /// The pause between two rounds of a drain with a deadline.
 const RETRY_TIME: Duration = Duration::from_secs(5);
 /// How long a forced drain waits, after its deadline, for a move or for the fetching of memory.
 const FORCED_FETCH_TIME: Duration = Duration::from_secs(60);
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// What a drain is to do.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Order {
+    pub(super) spec: DrainSpec,
+    pub(super) began: SystemTime,
+}
+
+impl Order {
+    pub(super) fn new(spec: DrainSpec) -> Self {
+        Self { spec, began: SystemTime::now() }
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.began.elapsed().unwrap_or_default()
+    }
+
+    pub(super) fn time_left(&self) -> Duration {
+        Duration::from_millis(self.spec.timeout_ms).min(TIMEOUT_MAX).saturating_sub(self.elapsed())
+    }
+}
+
 /// Replaces the reason why a process stays, in events.
 const EXPLAIN: &str = "see `clusterctl explain`";
 

@@ -6,6 +6,7 @@
 //! answer, even after a restart of either daemon.
 
 mod check;
+mod handlers;
 pub(crate) mod handover;
 pub(crate) mod pacing;
 pub(crate) mod requests;
@@ -56,7 +57,7 @@ impl HomeMoves {
             pacing: Default::default(),
             returns: Default::default(),
         });
-        requests::register(&handle);
+        handlers::register(&handle);
         handover::target::register(&handle);
         returns::register(&handle);
         handle

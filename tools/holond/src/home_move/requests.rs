@@ -1,17 +1,15 @@
-//! The requests that move a job's home, and their handlers.
+//! The requests that move a job's home.
 
-use super::{source, target, HomeMoves};
 use crate::cluster::record::JobRecord;
 use crate::host::mounts::NfsMount;
-use crate::job_files::blocked::{refusal, Blocked};
+use crate::job_files::blocked::Blocked;
 use crate::job_files::copy::Op;
 use crate::job_files::digest::FileDigest;
-use crate::job_files::{carry, etc};
+use crate::job_files::etc;
 use crate::rpc::request;
-use crate::transfer::ports::{self, Port};
+use crate::transfer::ports::Port;
 use holon_api::rows::JobMoved;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// Asks a job's home to hand it over to the node in slot `to`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -132,67 +130,3 @@ request!(CopyFiles => ());
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct BecomeHome(pub(super) JobRecord);
 request!(BecomeHome => Option<JobRecord>, urgent);
-
-/// Registers the request handlers of this module.
-pub(crate) fn register(handle: &Arc<HomeMoves>) {
-    let handlers = &handle.cluster.handlers;
-    handlers.add(handle, |it, how: MoveHome, _| {
-        Ok(source::relocate(it, &how).map_err(|stays| stays.of(how.job)))
-    });
-    handlers.add(handle, |it, how: LeaveHome, _| Ok(source::leave(it, &how)));
-    handlers.add(handle, |it, CheckLeave(how), _| Ok(check_leave(it, &how)));
-    handlers.add(handle, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
-    handlers.add(handle, |it, CheckHome { job, to, requester, reset_connections }, envelope| {
-        let how = LeaveHome { job, to, requester, takes_files: false, reset_connections };
-        let ports = check_leave(it, &how).map(|found| ports_for(it, envelope.from, found.ports));
-        Ok(ports.map_err(|stays| stays.of(job)))
-    });
-    handlers.add(handle, |it, HandOverResults { job, to }, _| {
-        carry::hand_over_results(&it.files, job, to).map_err(refusal)
-    });
-    handlers.add(handle, |it, GetSharing { job }, _| {
-        Ok(crate::job_files::ordinary::sharing::shared_directories(&it.jobs)
-            .get(&job)
-            .map(ToString::to_string))
-    });
-    handlers.add(handle, |it, GetHomeProgress { job }, _| {
-        Ok(it.checkpoints.replicas.progress(job).or_else(|| it.transfers.outgoing.progress(job)))
-    });
-    handlers.add(handle, |it, offer: OfferHome, _| target::consider(it, &offer).map_err(refusal));
-    handlers.add(handle, |it, PrepareHome { record, nfs, etc }, _| {
-        target::prepare(it, record, &nfs, etc).map_err(refusal)
-    });
-    handlers.add(handle, |it, CopyFiles { job, ops }, envelope| {
-        target::receive(it, job, &ops, &envelope.blob).map_err(refusal)
-    });
-    handlers.add(handle, |it, BecomeHome(record), _| target::become_home(it, &record));
-}
-
-fn check_leave(it: &HomeMoves, how: &LeaveHome) -> Result<Belongings, Blocked> {
-    let job = crate::home_move::check::all(it, how)?;
-    let ports = ports::summary(&ports::of_job(&job)?);
-    Ok(Belongings { carries: job.plan.map(|plan| plan.summary()).unwrap_or_default(), ports })
-}
-
-/// The reply to [`CheckHome`] in a form that the node in `slot` can parse.
-fn ports_for(it: &HomeMoves, slot: u32, ports: Vec<String>) -> Option<Vec<String>> {
-    const FIRST_VERSION: u32 = 10;
-    let version = it.cluster.state().loads.get(&slot).and_then(|it| it.version.parse::<u32>().ok());
-    (!ports.is_empty() && version.is_none_or(|it| it >= FIRST_VERSION)).then_some(ports)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ports_for;
-    use crate::cluster::nodes::load::NodeInfo;
-
-    #[test]
-    fn the_previous_release_gets_no_ports() {
-        let it = crate::daemon::tests::daemon().home_moves.clone();
-        for (version, gets_them) in [("9", false), ("10", true)] {
-            let info = NodeInfo { version: version.into(), ..NodeInfo::default() };
-            it.cluster.state().loads.insert(1, info);
-            assert_eq!(ports_for(&it, 1, vec!["tcp 0.0.0.0:80".into()]).is_some(), gets_them);
-        }
-    }
-}

@@ -14,10 +14,9 @@ use crate::init::proto::{Displaced, View};
 use crate::job::lifecycle::{adopt, end, failure};
 use crate::job::namespaces::{self, awaits_arrival};
 use crate::job::{address, stdio};
-use crate::job_files::arriving::{allocator, copies, Copies};
+use crate::job_files::arriving::{allocator, Copies};
 use crate::job_files::carry::moving;
 use crate::job_files::copy::receive::Receiver;
-use crate::job_files::copy::Op;
 use crate::job_files::etc;
 use crate::job_files::libraries::store::create_root;
 use crate::transfer::arrival::{arrival, portable_view};
@@ -34,7 +33,7 @@ use std::sync::Arc;
 #[derive(Default)]
 pub(crate) struct Incoming {
     /// The processes of those that are handed over. Each is locked before its [`Copies`].
-    stages: Mutex<HashMap<u32, Arc<Mutex<Stage>>>>,
+    pub(super) stages: Mutex<HashMap<u32, Arc<Mutex<Stage>>>>,
     /// The generation of the job table for which stale logs were last removed.
     swept: Mutex<Option<u64>>,
 }
@@ -142,22 +141,6 @@ fn expected(it: &HomeMoves, record: &JobRecord) -> Option<JobRecord> {
         let is_same = (&known.started, known.restarts) == (&record.started, record.restarts);
         is_same && known.moving_to == Some(it.node.own()) && !known.state.is_over()
     })
-}
-
-pub(crate) fn stage(it: &HomeMoves, job: u32) -> Result<Arc<Mutex<Stage>>> {
-    let stage = it.incoming.stages.lock().get(&job).cloned();
-    stage.context("its holond was restarted during the move")
-}
-
-/// Applies a batch of the copy.
-pub(crate) fn receive(it: &HomeMoves, job: u32, ops: &[Op], blob: &[u8]) -> Result<()> {
-    let copies = copies(&it.files, job)?;
-    let mut copies = copies.lock();
-    copies.receiver.apply(ops, blob, &it.files.digests)?;
-    if let Some((version, init)) = copies.etc.take_if(|_| matches!(ops.last(), Some(Op::Finish))) {
-        it.files.etc.add_user(version, init);
-    }
-    Ok(())
 }
 
 /// Makes this node the home of a job whose processes have arrived.

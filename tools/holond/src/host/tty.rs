@@ -3,6 +3,7 @@
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::path::Path;
 
 /// The kernel's `struct termios2`. The type of `nix` drops the flags that it does not know.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,4 +99,9 @@ pub(crate) fn open_slave(master: BorrowedFd<'_>, flags: i32) -> nix::Result<Owne
     let fd = Errno::result(unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) })?;
     // SAFETY: the descriptor is new.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+/// Whether an open file with this path is a master.
+pub(crate) fn is_master(path: &Path) -> bool {
+    ["/dev/ptmx", "/dev/pts/ptmx"].iter().any(|it| path == Path::new(it))
 }

@@ -1,6 +1,7 @@
 //! What this node has received of the files of the jobs whose home it is about to become.
 
 use super::copy::receive::{Allocate, Receiver};
+use super::copy::Op;
 use super::etc;
 use super::kernel_state::transfer::Arriving;
 use super::stubs::Renumbered;
@@ -41,4 +42,15 @@ pub(crate) fn allocator(it: &JobFiles, init: Arc<InitHandle>) -> Allocate {
 pub(crate) fn copies(it: &JobFiles, job: u32) -> Result<Arc<Mutex<Copies>>> {
     let receiver = it.arriving.lock().get(&job).cloned();
     receiver.context("its holond was restarted during the move")
+}
+
+/// Applies a batch of the copy.
+pub(crate) fn receive(it: &JobFiles, job: u32, ops: &[Op], blob: &[u8]) -> Result<()> {
+    let copies = copies(it, job)?;
+    let mut copies = copies.lock();
+    copies.receiver.apply(ops, blob, &it.digests)?;
+    if let Some((version, init)) = copies.etc.take_if(|_| matches!(ops.last(), Some(Op::Finish))) {
+        it.etc.add_user(version, init);
+    }
+    Ok(())
 }

@@ -5,12 +5,11 @@ use crate::checkpoint::replicas::disk::require_room;
 use crate::checkpoint::restore::device;
 use crate::checkpoint::restore::processes::Processes;
 use crate::cluster::record::JobRecord;
-use crate::home_move::target::{receive, stage};
 use crate::home_move::HomeMoves;
 use crate::host::systemd;
 use crate::job::init_handle::InitHandle;
 use crate::job::namespaces::awaits_arrival;
-use crate::job_files::arriving::copies;
+use crate::job_files::arriving::{copies, receive};
 use crate::job_files::blocked::refusal;
 use crate::job_files::copy::{Op, BLOB_LEN_MAX};
 use crate::job_files::stubs::Continuity;
@@ -18,6 +17,7 @@ use crate::rpc::request;
 use crate::volume;
 use anyhow::{anyhow, bail, ensure, Context, Result};
 use holon_checkpoint_file::{unpack, Commit, Pipeline, Reader, Receiver};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -99,7 +99,7 @@ pub(crate) fn register(handle: &Arc<HomeMoves>) {
     handlers.add(handle, |it, CopyPacked { job, ops }, envelope| {
         // The last write of a batch can take it beyond its limit.
         let blob = unpack(&envelope.blob, 2 * BLOB_LEN_MAX).map_err(refusal)?;
-        receive(it, job, &ops, &blob).map_err(refusal)
+        receive(&it.files, job, &ops, &blob).map_err(refusal)
     });
     handlers.add(handle, |it, WriteProcesses { job, offset }, envelope| {
         let stage = stage(it, job).map_err(refusal)?;
@@ -158,6 +158,11 @@ fn resume(it: &HomeMoves, job: u32) -> Result<()> {
     steps.note("restore");
     *stage = Stage::Running;
     Ok(())
+}
+
+fn stage(it: &HomeMoves, job: u32) -> Result<Arc<Mutex<Stage>>> {
+    let stage = it.incoming.stages.lock().get(&job).cloned();
+    stage.context("its holond was restarted during the move")
 }
 
 #[cfg(test)]

@@ -2,10 +2,10 @@
 
 use crate::cluster::record::log_path;
 use crate::host::cgroup;
+use crate::host::tty::is_master;
 use crate::job_files::candidate::Candidate;
 use crate::job_files::links::is_deleted;
 use crate::job_files::stubs;
-use crate::transfer::terminal::inner::is_master;
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;

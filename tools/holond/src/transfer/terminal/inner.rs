@@ -2,6 +2,7 @@
 //! saves and restores them, so the daemon only has to know that they exist.
 
 use crate::host::cgroup;
+use crate::host::tty::is_master;
 use crate::job::Jobs;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
@@ -14,11 +15,6 @@ use std::path::Path;
 const VERSION_MIN: u32 = 10;
 /// The most sessions that a drain names for one job.
 const NAMED_MAX: usize = 4;
-
-/// Whether an open file with this path is a master.
-pub(crate) fn is_master(path: &Path) -> bool {
-    ["/dev/ptmx", "/dev/pts/ptmx"].iter().any(|it| path == Path::new(it))
-}
 
 /// Refuses a job with such terminals if one of the chosen nodes could not restore them.
 pub(crate) fn check_nodes(

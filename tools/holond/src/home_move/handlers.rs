@@ -1,0 +1,73 @@
+//! Handles the requests that move a job's home.
+
+use super::requests::{
+    BecomeHome, Belongings, CheckHome, CheckLeave, ConfirmHome, CopyFiles, GetHomeProgress,
+    GetSharing, HandOverResults, LeaveHome, MoveHome, OfferHome, PrepareHome,
+};
+use super::{check, source, target, HomeMoves};
+use crate::job_files::blocked::{refusal, Blocked};
+use crate::job_files::ordinary::sharing::shared_directories;
+use crate::job_files::{arriving, carry};
+use crate::transfer::ports;
+use std::sync::Arc;
+
+pub(super) fn register(handle: &Arc<HomeMoves>) {
+    let handlers = &handle.cluster.handlers;
+    handlers.add(handle, |it, how: MoveHome, _| {
+        Ok(source::relocate(it, &how).map_err(|stays| stays.of(how.job)))
+    });
+    handlers.add(handle, |it, how: LeaveHome, _| Ok(source::leave(it, &how)));
+    handlers.add(handle, |it, CheckLeave(how), _| Ok(check_leave(it, &how)));
+    handlers.add(handle, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
+    handlers.add(handle, |it, CheckHome { job, to, requester, reset_connections }, envelope| {
+        let how = LeaveHome { job, to, requester, takes_files: false, reset_connections };
+        let ports = check_leave(it, &how).map(|found| ports_for(it, envelope.from, found.ports));
+        Ok(ports.map_err(|stays| stays.of(job)))
+    });
+    handlers.add(handle, |it, HandOverResults { job, to }, _| {
+        carry::hand_over_results(&it.files, job, to).map_err(refusal)
+    });
+    handlers.add(handle, |it, GetSharing { job }, _| {
+        Ok(shared_directories(&it.jobs).get(&job).map(ToString::to_string))
+    });
+    handlers.add(handle, |it, GetHomeProgress { job }, _| {
+        Ok(it.checkpoints.replicas.progress(job).or_else(|| it.transfers.outgoing.progress(job)))
+    });
+    handlers.add(handle, |it, offer: OfferHome, _| target::consider(it, &offer).map_err(refusal));
+    handlers.add(handle, |it, PrepareHome { record, nfs, etc }, _| {
+        target::prepare(it, record, &nfs, etc).map_err(refusal)
+    });
+    handlers.add(handle, |it, CopyFiles { job, ops }, envelope| {
+        arriving::receive(&it.files, job, &ops, &envelope.blob).map_err(refusal)
+    });
+    handlers.add(handle, |it, BecomeHome(record), _| target::become_home(it, &record));
+}
+
+fn check_leave(it: &HomeMoves, how: &LeaveHome) -> Result<Belongings, Blocked> {
+    let job = check::all(it, how)?;
+    let ports = ports::summary(&ports::of_job(&job)?);
+    Ok(Belongings { carries: job.plan.map(|plan| plan.summary()).unwrap_or_default(), ports })
+}
+
+/// The reply to [`CheckHome`] in a form that the node in `slot` can parse.
+fn ports_for(it: &HomeMoves, slot: u32, ports: Vec<String>) -> Option<Vec<String>> {
+    const FIRST_VERSION: u32 = 10;
+    let version = it.cluster.state().loads.get(&slot).and_then(|it| it.version.parse::<u32>().ok());
+    (!ports.is_empty() && version.is_none_or(|it| it >= FIRST_VERSION)).then_some(ports)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ports_for;
+    use crate::cluster::nodes::load::NodeInfo;
+
+    #[test]
+    fn the_previous_release_gets_no_ports() {
+        let it = crate::daemon::tests::daemon().home_moves.clone();
+        for (version, gets_them) in [("9", false), ("10", true)] {
+            let info = NodeInfo { version: version.into(), ..NodeInfo::default() };
+            it.cluster.state().loads.insert(1, info);
+            assert_eq!(ports_for(&it, 1, vec!["tcp 0.0.0.0:80".into()]).is_some(), gets_them);
+        }
+    }
+}
