@@ -142,6 +142,22 @@ def round_trip():
         same(as_user("cat carry-meanwhile carry-unused"), "new\nunused")
 
 
+def on_request():
+    """A job that its user has moved stays away until it needs a file that it has left behind."""
+    with files():
+        job = start("carry-moved", WORK)
+        as_user(f"clusterctl job move {job} --to node2")
+        works(job)
+        works(job)
+        row = show(job)
+        same((row["home"], row["stays_away"], row.get("moving_to")), ("node2", True, None))
+        sh(f"clusterctl job kill {job} -s USR2")
+        eventually("the return", lambda: show(job)["home"] == "node1")
+        works(job)
+        finish(job)
+        check_files(log(job), WORK / "carry-moved.out", "/tmp/carry-moved.out")
+
+
 def locks():
     """A job's lock stays taken while it is away, and does not keep it from returning."""
 

@@ -218,6 +218,9 @@ pub struct JobRow {
     /// While it is displaced, the node that has its files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub displaced_from: Option<String>,
+    /// Whether it was moved on request, and returns only for a file that it has left behind.
+    #[serde(skip_serializing_if = "is_default")]
+    pub stays_away: bool,
     /// Set if it is a service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<crate::service::ServiceRow>,

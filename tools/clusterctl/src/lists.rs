@@ -234,7 +234,11 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
         out += &format!("  portable, moves {}{}\n", row.moves, moving.unwrap_or_default());
     }
     if let Some(disk) = &row.displaced_from {
-        out += &format!("  displaced from {disk}; it returns when that is up and uncordoned\n");
+        let when = match row.stays_away {
+            true => "it needs a file that it has left there",
+            false => "that is up and uncordoned",
+        };
+        out += &format!("  displaced from {disk}; it returns when {when}\n");
     }
     out += &checkpoints(row);
     out.extend(row.carried.iter().map(|it| carried(row, it)));

@@ -138,7 +138,7 @@ pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
 
 /// Ordinary jobs leave with their files, keep writing, and return. Those that cooperate stay.
 pub(crate) fn carry(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "drain/carry.py round_trip locks shared")
+    play(cluster, "drain/carry.py round_trip on_request locks shared")
 }
 
 /// A job whose original files have changed stays away, and overwrites nothing.

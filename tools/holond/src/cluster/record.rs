@@ -330,6 +330,7 @@ impl JobRecord {
                 .disk_node()
                 .filter(|_| !self.state.is_over())
                 .map(|it| config.name(it)),
+            stays_away: self.is_away_on_request() && !self.state.is_over(),
             moving_to: self.moving_to.filter(|_| !self.state.is_over()).map(|to| config.name(to)),
         }
     }

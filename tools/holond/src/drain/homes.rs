@@ -81,6 +81,7 @@ impl Ways {
                 to,
                 requester,
                 takes_files,
+                stays_away: false,
                 reset_connections,
             })
         };

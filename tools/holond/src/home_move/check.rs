@@ -12,10 +12,13 @@ use crate::transfer::{ports, terminal};
 
 /// Makes all checks.
 pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked> {
-    let LeaveHome { job, to, requester, takes_files, reset_connections } = *how;
+    let LeaveHome { job, to, requester, takes_files, stays_away, reset_connections } = *how;
     let _checks = checks::pause(&it.jobs, job);
     let mut candidate = of_job(&it.transfers, job, takes_files)?;
     candidate.record.reset_connections |= reset_connections;
+    if candidate.record.uses_home_disk() {
+        candidate.record.stays_away = stays_away;
+    }
     if candidate.record.account.is_tenant {
         let why = "it belongs to another cluster, to which it returns when this node is cordoned";
         return Err(Blocked::new(Cause::Job, why));
@@ -49,7 +52,9 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
         _ if to == it.node.own() => Some(format!("{name} is already its home")),
         _ if !it.cluster.is_up(to) => Some(format!("{name} is down")),
         Some(reason) => Some(format!("{name} is cordoned: {reason}")),
-        None => refuses_guests.then(|| format!("{name} takes no guests")),
+        None if refuses_guests => Some(format!("{name} takes no guests")),
+        None => (job.record.uses_home_disk() && job.record.stays_away && is_older(it, to))
+            .then(|| format!("{name} runs an older release, which would send the job back")),
     };
     problem.map_or(Ok(()), |why| Err(Blocked::new(Cause::Target, why)))?;
     let (record, nfs) = (job.record.clone(), job.nfs.clone());
@@ -64,4 +69,11 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
         true => software::check(&it.files, to),
         false => Ok(()),
     }
+}
+
+/// Whether the node in this slot runs release 0.2.0.
+pub(super) fn is_older(it: &HomeMoves, slot: u32) -> bool {
+    const FIRST_VERSION: u32 = 10;
+    let version = it.cluster.state().loads.get(&slot).and_then(|it| it.version.parse().ok());
+    version.is_some_and(|it: u32| it < FIRST_VERSION)
 }

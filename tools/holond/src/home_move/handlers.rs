@@ -20,7 +20,7 @@ pub(super) fn register(handle: &Arc<HomeMoves>) {
     handlers.add(handle, |it, CheckLeave(how), _| Ok(check_leave(it, &how)));
     handlers.add(handle, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
     handlers.add(handle, |it, CheckHome { job, to, requester, reset_connections }, envelope| {
-        let how = LeaveHome { job, to, requester, takes_files: false, reset_connections };
+        let how = MoveHome { job, to, requester, reset_connections }.into();
         let ports = check_leave(it, &how).map(|found| ports_for(it, envelope.from, found.ports));
         Ok(ports.map_err(|stays| stays.of(job)))
     });
@@ -51,9 +51,7 @@ fn check_leave(it: &HomeMoves, how: &LeaveHome) -> Result<Belongings, Blocked> {
 
 /// The reply to [`CheckHome`] in a form that the node in `slot` can parse.
 fn ports_for(it: &HomeMoves, slot: u32, ports: Vec<String>) -> Option<Vec<String>> {
-    const FIRST_VERSION: u32 = 10;
-    let version = it.cluster.state().loads.get(&slot).and_then(|it| it.version.parse::<u32>().ok());
-    (!ports.is_empty() && version.is_none_or(|it| it >= FIRST_VERSION)).then_some(ports)
+    (!ports.is_empty() && !check::is_older(it, slot)).then_some(ports)
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use crate::transfer::ports::Port;
 use holon_api::rows::JobMoved;
 use serde::{Deserialize, Serialize};
 
-/// Asks a job's home to hand it over to the node in slot `to`.
+/// Asks a job's home to hand it over to the node in slot `to`. An ordinary job takes its files
+/// along, whereas release 0.2.0 displaces it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MoveHome {
     pub(crate) job: u32,
@@ -33,9 +34,17 @@ pub(crate) struct LeaveHome {
     pub(crate) requester: u32,
     /// Whether an ordinary job takes its files along, instead of being displaced.
     pub(crate) takes_files: bool,
+    /// See [`JobRecord::stays_away`].
+    pub(crate) stays_away: bool,
     pub(crate) reset_connections: bool,
 }
 request!(LeaveHome => Result<JobMoved, Blocked>);
+
+impl From<MoveHome> for LeaveHome {
+    fn from(MoveHome { job, to, requester, reset_connections }: MoveHome) -> Self {
+        Self { job, to, requester, takes_files: true, stays_away: true, reset_connections }
+    }
+}
 
 /// Makes the checks of [`LeaveHome`].
 #[derive(Clone, Debug, Serialize, Deserialize)]

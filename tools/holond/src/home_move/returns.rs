@@ -6,6 +6,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store::STATE_DIR;
 use crate::cluster::Cluster;
 use crate::host::tasks;
+use crate::job::inventory;
 use crate::job_files::disk_node::disk;
 use crate::job_files::disk_node::temporary::{self, numbered, Store};
 use crate::job_files::libraries::store;
@@ -112,12 +113,28 @@ fn start_returns(it: &Arc<HomeMoves>) {
     returns.retain(|job, entry| entry.is_running || due.contains_key(job));
     // A command of `job exec` cannot move. Attempts would use up the patience of the job's stubs.
     for (job, to) in due.into_iter().filter(|(job, _)| !it.jobs.execs.runs_in(*job)) {
+        // Once it has needed a file, it returns like a drained job, even if that call has failed.
+        if !returns.contains_key(&job) && stays_away(it, job) {
+            continue;
+        }
         let entry = returns.entry(job).or_default();
         if !entry.is_running && entry.not_before.is_none_or(|time| time <= Instant::now()) {
             let it = it.clone();
             entry.is_running = tasks::spawn(move || try_return(&it, job, to));
         }
     }
+}
+
+/// Whether a job was moved on request, and waits for none of the files that it has left behind.
+fn stays_away(it: &HomeMoves, job: u32) -> bool {
+    let waits = || {
+        let Some((device, init)) = it.node.device.as_ref().zip(it.jobs.inits.get(job)) else {
+            return false;
+        };
+        let rows = inventory::rows_of(&it.jobs, init.instance);
+        rows.iter().any(|row| device.waiting_call(row.id).is_some())
+    };
+    it.cluster.job(job).is_some_and(|record| record.is_away_on_request()) && !waits()
 }
 
 /// Makes the calls that use a stub fail if no return is in sight, and otherwise wait.
@@ -264,6 +281,21 @@ mod tests {
             subjects,
             ["job 7 cannot return to node2", "the results of job 6 were not written back"]
         );
+    }
+
+    #[test]
+    fn only_a_job_that_was_carried_away_on_request_stays_away() {
+        let it = crate::daemon::tests::daemon().home_moves.clone();
+        for (job, files, is_asked, stays) in [
+            (1, Location::Carried(1), true, true),
+            (2, Location::Carried(1), false, false),
+            // Release 0.2.0 passes the field on when it displaces a job that has returned.
+            (3, Location::Displaced(1), true, false),
+        ] {
+            let away = JobRecord { files, stays_away: is_asked, ..record(job, 0) };
+            it.cluster.state().jobs.merge(away);
+            assert_eq!(stays_away(&it, job), stays, "job {job}");
+        }
     }
 
     #[test]

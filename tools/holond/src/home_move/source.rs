@@ -40,15 +40,13 @@ const PATIENT_LEN_MAX: u64 = 4 << 20;
 
 /// Moves the home of a job from this node to the one in slot `to`.
 pub(crate) fn relocate(it: &HomeMoves, how: &MoveHome) -> Result<JobMoved, Blocked> {
-    let MoveHome { job, to, requester, reset_connections } = *how;
-    let moved =
-        leave(it, &LeaveHome { job, to, requester, takes_files: false, reset_connections })?;
+    let moved = leave(it, &how.clone().into())?;
     let began = Instant::now();
-    confirm(it, job)?;
+    confirm(it, how.job)?;
     Ok(JobMoved { total_us: moved.total_us.saturating_add(micros_since(began)), ..moved })
 }
 
-/// The first half of [`relocate`], which does not wait until the files that a displaced job leaves
+/// The first half of [`relocate`], which does not wait until the files that an ordinary job leaves
 /// behind are saved. One save can then serve many jobs. [`settle::tick`] or [`confirm`] ends the
 /// move, whichever comes first.
 pub(crate) fn leave(it: &HomeMoves, how: &LeaveHome) -> Result<JobMoved, Blocked> {
@@ -267,7 +265,7 @@ impl Attempt<'_> {
         let mark = |record: &mut JobRecord| {
             if is_same(record) {
                 (record.moving_to, record.files) = (Some(self.to), before.files);
-                record.both_fence = both_fence;
+                (record.both_fence, record.stays_away) = (both_fence, before.stays_away);
                 record.carried = moving::directories(self.job);
             }
         };

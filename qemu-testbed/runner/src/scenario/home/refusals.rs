@@ -50,7 +50,10 @@ fn by_job(cluster: &Cluster) -> Result<()> {
     let portable =
         |setup: &str| format!("--portable --cwd {SHARED} -- bash -c '{setup}; exec sleep 1000'");
     let cases = [
-        ("-- sleep 1000".to_owned(), "not started with --portable"),
+        (
+            "-- bash -c 'exec 5>>/dev/udp/127.0.0.1/9; exec sleep 1000'".into(),
+            "--reset-connections",
+        ),
         (portable("exec 5<>/dev/udp/127.0.0.1/9"), "--reset-connections"),
         (portable("exec 5>nfs; rm nfs"), "was deleted"),
         (portable("exec 5>lock; flock 5"), "is locked"),

@@ -84,6 +84,11 @@ impl JobRecord {
         matches!(self.files, Location::Carried(_))
     }
 
+    /// The record keeps `stays_away` after the return, when it has no meaning.
+    pub(crate) fn is_away_on_request(&self) -> bool {
+        self.is_carried_away() && self.stays_away
+    }
+
     pub(crate) fn is_displaced(&self) -> bool {
         matches!(self.files, Location::Displaced(_))
     }
