@@ -186,7 +186,7 @@ pub(crate) fn lines(
     if left.held_pages > 0 {
         let mib = left.held_pages.div_ceil(256);
         out.push(format!(
-            "  memory lent to other nodes  {mib:>4} MiB   its owners will reclaim it"
+            "  memory held for other nodes {mib:>4} MiB   its owners will reclaim it"
         ));
     }
     out

@@ -258,7 +258,7 @@ impl<'a> Drain<'a> {
                 held_pages = left.held_pages / HELD_STEP;
                 let mib = left.held_pages >> 8;
                 self.progress(format!(
-                    "waiting for other nodes to reclaim {mib} MiB of lent memory"
+                    "waiting for other nodes to reclaim {mib} MiB of their memory"
                 ))?;
             }
             self.observer.pause(LOOK_TIME)?;

@@ -7,6 +7,7 @@ use crate::cluster::table::store::STATE_DIR;
 use crate::cluster::Cluster;
 use crate::host::tasks;
 use crate::job::inventory;
+use crate::job_files::blocked::Cause;
 use crate::job_files::disk_node::disk;
 use crate::job_files::disk_node::temporary::{self, numbered, Store};
 use crate::job_files::libraries::store;
@@ -160,11 +161,18 @@ fn try_return(it: &HomeMoves, job: u32, to: u32) {
         log::warn!("job {job} cannot return to {name} yet: {reason}");
     }
     if failures == REPORTED_FAILURE {
+        let why = match stays.cause {
+            Cause::Job => "the job cannot move at present",
+            Cause::Target => "its disk node cannot take it",
+            Cause::Change => "the job keeps changing",
+        };
         it.node.note(EventRow {
             kind: EventKind::ReturnRefused.into(),
             job: Some(job),
             // All users can read events, and the reason may contain paths.
-            reason: Some(format!("see `clusterctl job move {job} --to {name}`")),
+            reason: Some(format!(
+                "{why}; `clusterctl job move {job} --to {name}` shows its owner the details"
+            )),
             to: Some(name),
             ..EventRow::default()
         });
