@@ -60,6 +60,14 @@ impl Candidate {
         Ok(all.into_iter().filter(|pid| *pid != self.init.pid))
     }
 
+    /// The directories that it carries, or is about to.
+    pub(super) fn carried_paths(&self) -> Vec<PathBuf> {
+        match &self.plan {
+            Some(plan) => plan.directories.clone(),
+            None => self.record.carried.iter().map(|it| it.path().into()).collect(),
+        }
+    }
+
     pub(crate) fn shared_names(&self) -> Result<SharedNames, Blocked> {
         let originals = self.record.carried.iter().filter(|it| it.copy_on.is_none());
         let planned = self.plan.iter().flat_map(|it| &it.directories).map(PathBuf::as_path);

@@ -51,7 +51,7 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         |setup: &str| format!("--portable --cwd {SHARED} -- bash -c '{setup}; exec sleep 1000'");
     let cases = [
         (
-            "-- bash -c 'exec 5>>/dev/udp/127.0.0.1/9; exec sleep 1000'".into(),
+            "-- bash -c 'exec 5<>/dev/udp/127.0.0.1/9; exec sleep 1000'".into(),
             "--reset-connections",
         ),
         (portable("exec 5<>/dev/udp/127.0.0.1/9"), "--reset-connections"),

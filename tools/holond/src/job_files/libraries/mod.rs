@@ -71,12 +71,9 @@ fn is_in_etc(path: &Path) -> bool {
 
 /// The system files of a job that is portable, or about to be.
 fn find(job: &Candidate) -> Result<Vec<Found>, Blocked> {
-    let carried = super::carry::moving::directories(job);
-    let scratch = crate::job::namespaces::scratch(&job.record).paths;
-    let is_carried = |path: &Path| {
-        carried.iter().any(|it| path.starts_with(it.path()))
-            || scratch.iter().any(|it| path.starts_with(it))
-    };
+    let carried =
+        [job.carried_paths(), crate::job::namespaces::scratch(&job.record).paths].concat();
+    let is_carried = |path: &Path| carried.iter().any(|top| path.starts_with(top));
     let is_system = |path: &Path| is_deleted(path) || is_system_path(path) && !is_carried(path);
     let mut all = survey::find(job, is_system)?;
     // The new home would open its own pipe of that name, which other programs may be using.

@@ -79,10 +79,7 @@ pub(crate) fn save(job: &Candidate, writer: &mut Writer) -> Result<()> {
 
 impl Continuity {
     fn of(job: &Candidate) -> Result<Self> {
-        let mut carried: Vec<PathBuf> = match &job.plan {
-            Some(plan) => plan.directories.clone(),
-            None => job.record.carried.iter().map(|it| it.path().into()).collect(),
-        };
+        let mut carried = job.carried_paths();
         // A shared disk can have another device number on each node.
         carried.extend(job.record.volumes().iter().map(|name| crate::volume::mount_point(name)));
         carried.extend(crate::job::namespaces::scratch(&job.record).paths);
