@@ -94,6 +94,8 @@ const AREAS: &[(&str, &[&str])] = &[
     ("tools/holond/src/checkpoint/", &["checkpoint-"]),
     ("tools/checkpoint-file/src/", &["checkpoint-"]),
     ("tools/holond/src/job_files/ordinary/", &["drain-", "reboot-carried"]),
+    ("tools/holond/src/job_files/disk_node/", &["home-displaced", "drain-", "reboot"]),
+    ("tools/holond/src/job_files/libraries/", &["home-", "checkpoint-"]),
     ("tools/holond/src/balance/", BALANCE),
     ("tools/holond/src/balance/services", &["service-placement"]),
     ("tools/holond/src/swap/", &["swap-"]),
