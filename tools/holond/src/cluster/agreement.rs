@@ -1,7 +1,7 @@
 //! The daemon's interface to the replicated log, whose state machine is [`holon_cluster_state`].
 //!
 //! A cluster that was upgraded from release 0.1.0 has no log until [`found`] creates it.
-//! `docs/internals/cluster.md` explains the protocol.
+//! `docs/internals/log.md` explains the protocol.
 
 #[cfg(test)]
 pub(crate) mod fake;

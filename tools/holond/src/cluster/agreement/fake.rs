@@ -14,8 +14,8 @@ use std::sync::Arc;
 type Version = (u64, Agreed);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct ReadLog;
-request!(ReadLog => Version);
+struct SyncLog;
+request!(SyncLog => Version);
 
 /// Without a version, it only asks whether the receiver would take one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ request!(AppendLog => Version);
 
 /// Makes all nodes voters.
 pub(crate) fn install(cluster: &Arc<Cluster>) {
-    cluster.handlers.add(cluster, |it, ReadLog, _| Ok(version(it)));
+    cluster.handlers.add(cluster, |it, SyncLog, _| Ok(version(it)));
     cluster.handlers.add(cluster, |it, AppendLog(new), _| {
         let old = version(it);
         if let Some(new) = new {
@@ -64,7 +64,7 @@ fn gather(cluster: &Cluster, ask: &impl Request<Reply = Version>) -> Result<Vec<
 }
 
 pub(super) fn sync(cluster: &Cluster) -> Result<(), ApiError> {
-    gather(cluster, &ReadLog).map(drop)
+    gather(cluster, &SyncLog).map(drop)
 }
 
 pub(super) fn propose(cluster: &Cluster, entry: &Entry) -> Result<Outcome, ApiError> {
