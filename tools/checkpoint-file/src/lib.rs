@@ -1,7 +1,7 @@
 //! The container of a checkpoint: a header, then blocks of data, and a trailer after each
 //! checkpoint. A block that the file already has is not written again, so every checkpoint after
 //! the first is incremental, yet none has to be replayed on top of another. See
-//! `docs/internals/checkpoint-format.md`.
+//! `docs/internals/checkpoints.md`.
 
 #![allow(clippy::len_without_is_empty, reason = "these are lengths of files, not of collections")]
 
