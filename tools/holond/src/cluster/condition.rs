@@ -77,8 +77,8 @@ fn alarms(cluster: &Cluster) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::table::store;
     use super::*;
+    use crate::cluster::table::store;
 
     #[test]
     fn a_node_is_unsuitable_until_it_can_write_its_table_again() {

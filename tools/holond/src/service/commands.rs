@@ -21,6 +21,7 @@ use holon_api::request::{Reply, RunSpec};
 use holon_api::service::{Basis, Mode, ServiceReply, Setting};
 use holon_api::{ApiError, Code};
 pub(crate) use outcome::Waiter;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const CANNOT_START: &str = "cannot start the service";
