@@ -102,10 +102,17 @@ pub(crate) fn find(
 }
 
 fn behind(links: &[PathBuf], is_wanted: impl Fn(&Path) -> bool) -> Vec<Found> {
-    let mut all = BTreeMap::new();
+    let mut all: BTreeMap<(PathBuf, Option<u64>), Found> = BTreeMap::new();
     for link in links {
+        let is_descriptor = link.parent().is_some_and(|parent| parent.ends_with("fd"));
+        let is_executed = link.ends_with("exe");
+        // All processes map the same libraries, and opening each again would add to the downtime.
+        let is_mapped =
+            |path: &Path| all.get(&(path.to_owned(), None)).is_some_and(|it| it.access.is_mapped);
+        let is_new =
+            |path: &Path| (is_descriptor || is_executed || !is_mapped(path)) && is_wanted(path);
         // While the job runs, the process or its file may be gone.
-        let Some((path, pinned)) = pin(link, &is_wanted) else { continue };
+        let Some((path, pinned)) = pin(link, is_new) else { continue };
         let Ok(data) = pinned.metadata() else { continue };
         if is_deleted(&path) && !is_replaced(&path, &pinned) {
             continue;
@@ -114,14 +121,14 @@ fn behind(links: &[PathBuf], is_wanted: impl Fn(&Path) -> bool) -> Vec<Found> {
         let key = (path.clone(), is_deleted(&path).then_some(data.ino()));
         let new = Found { path, pinned, data, access: Access::default() };
         let access = &mut all.entry(key).or_insert(new).access;
-        if link.parent().is_some_and(|parent| parent.ends_with("fd")) {
+        if is_descriptor {
             // The mode of the link shows that of the open file, and is 0 for `O_PATH`.
             let mode = fs::symlink_metadata(link).map_or(0, |it| it.mode() & 0o600);
             access.is_read |= mode == 0o400;
             access.is_written |= mode & 0o200 != 0;
         } else {
             access.is_mapped = true;
-            access.is_executed |= link.ends_with("exe");
+            access.is_executed |= is_executed;
         }
     }
     all.into_values().collect()
@@ -149,5 +156,19 @@ mod tests {
         assert_eq!(uses(&|it| it.starts_with(&top)), [(path, [false, false, true, true])]);
         assert_eq!(uses(&|it| it == program), [(program.clone(), [true, true, false, false])]);
         Ok(())
+    }
+
+    #[test]
+    fn a_file_that_many_processes_map_is_opened_once() {
+        let looks = |count| {
+            let looks = std::cell::Cell::new(0_u32);
+            let is_wanted = |_: &Path| {
+                looks.set(looks.get() + 1);
+                true
+            };
+            assert_eq!(behind(&vec![PathBuf::from("/proc/self/root"); count], is_wanted).len(), 1);
+            looks.get()
+        };
+        assert_eq!(looks(9), looks(1));
     }
 }
