@@ -156,7 +156,7 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, proposed: JobRecord) -> Result<(), Ap
             kind: EventKind::FilesReplaced.into(),
             job: Some(job),
             from: Some(jobs.node.config.name(before.home)),
-            reason: Some("what it wrote since the drain is lost unless that node returns".into()),
+            reason: Some("what it wrote since it left is lost unless that node returns".into()),
             ..EventRow::default()
         });
     }
