@@ -98,7 +98,7 @@ impl RunOption {
 
 /// Fails unless these options combine. The error names the first ones that are to blame.
 pub fn check(given: &[RunOption]) -> Result<(), ApiError> {
-    let refuse = |why| ApiError::new(Code::Usage, "cannot start the job", why);
+    let refuse = |why| ApiError::new(Code::RunFailed, "cannot start the job", why);
     if given.contains(&ServiceSetting) && !given.contains(&Service) {
         return Err(refuse("some of the options are only for services".into())
             .fix("use --restart always or --restart on-failure, or leave them out"));

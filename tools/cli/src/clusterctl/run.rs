@@ -7,7 +7,7 @@ use clap::{ArgAction, Args, ValueEnum};
 use holon_api::id::job_name;
 use holon_api::options::{self, RunOption};
 use holon_api::request::Restart;
-use holon_api::ApiError;
+use holon_api::{ApiError, Code};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -155,8 +155,17 @@ impl RunArgs {
             (RunOption::Via, is_via && !is_service),
         ];
         let given: Vec<_> = all.into_iter().filter_map(|(it, is)| is.then_some(it)).collect();
-        self.detach = given.iter().any(|it| it.implies(RunOption::Detach));
-        options::check(&given)
+        let has = |option| given.iter().any(|it| it.implies(option));
+        // Scripts may rely on the status: release 0.2.0 gives 2 for these, and 125 for the others.
+        let is_saved = has(RunOption::CheckpointEvery);
+        let is_usage = (has(RunOption::ServiceSetting) && !is_service)
+            || ((is_saved || self.portable || has(RunOption::Carry)) && !self.detach)
+            || (is_saved && self.restart.is_some())
+            || (self.balance && (is_saved || has(RunOption::Addr)))
+            || (self.tty && has(RunOption::HoldOutput))
+            || (has(RunOption::Trace) && has(RunOption::Detach));
+        self.detach = has(RunOption::Detach);
+        options::check(&given).map_err(|it| if is_usage { it.with_code(Code::Usage) } else { it })
     }
 }
 
@@ -249,6 +258,33 @@ mod tests {
                 let is_asked_for = SERVICES.contains(a) || SERVICES.contains(b);
                 assert!(result.ok().is_none_or(|it| it.is_service() == is_asked_for), "{a} {b}");
             }
+        }
+    }
+
+    #[test]
+    fn a_refusal_keeps_its_released_status() {
+        for (options, status) in [
+            ("--via lab --on n", 125),
+            ("-d --may-leave --addr 192.0.2.7/24", 125),
+            ("-d --may-leave --hold-output", 125),
+            ("-d --may-leave --tandem", 125),
+            ("-d --may-leave -t", 125),
+            ("-d -f s.toml --checkpoint-every 5m", 125),
+            ("-d -f s.toml --may-leave", 125),
+            ("-d --restart always --carry a", 125),
+            ("--restart always -t", 125),
+            ("--may-leave -t", 2),
+            ("--restart always --carry a", 2),
+            ("-d --restart always --checkpoint-every 5m", 2),
+            ("-d --restart never --may-leave", 2),
+            ("-d --tandem --balance", 2),
+            ("-d --tandem -t", 2),
+            ("--addr 192.0.2.7/24 --balance", 2),
+            ("-d --trace t", 2),
+            ("-f s.toml --trace t", 2),
+            ("--volume pg", 2),
+        ] {
+            assert_eq!(settled(options).expect_err(options).code.status(), status, "{options}");
         }
     }
 

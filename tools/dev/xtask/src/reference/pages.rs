@@ -27,7 +27,8 @@ const COMMANDS: &str = "\
 ## clusterctl
 
 These commands work on any node; [security](security.md) describes who may use them.
-Each accepts `--help`, and `-o json` for output that scripts can parse.
+Each accepts `--help`, and `-o json` for output that scripts can parse. `clusterctl help` lists
+them all, and `undrain` is another name for `uncordon`.
 ";
 
 const COMBINATIONS: &str = "\
@@ -36,6 +37,7 @@ const COMBINATIONS: &str = "\
 A *service* is a job with `--file`, `--restart always` or `--restart on-failure`. Only it accepts
 the options under \"Services\" in `clusterctl run --help`. An exclusion also applies to the options
 that imply one of its two, but those of `--balance` and `--via` do not apply to a service.
+A refused combination gives status 2 or 125.
 ";
 
 const EVENTS: &str = "\

@@ -163,7 +163,7 @@ fn check_unique(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
 /// options that others imply.
 pub(crate) fn settle_options(spec: &mut RunSpec) -> Result<(), ApiError> {
     spec.name.as_deref().map(holon_api::id::job_name).transpose().map_err(cant)?;
-    holon_api::options::check(&spec.options()).map_err(|it| it.with_code(Code::RunFailed))?;
+    holon_api::options::check(&spec.options())?;
     spec.add_implied();
     Ok(())
 }
