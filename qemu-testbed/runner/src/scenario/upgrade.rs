@@ -17,6 +17,8 @@ use crate::support::released::{has_log, install_old, is_healthy, NO_STATE, UNLOA
 use crate::ui::Step;
 
 const FINISH: &str = "clusterctl upgrade finish";
+/// The first of the job numbers that nodes take without a quorum.
+const OWN_NUMBERS: u32 = 1_000_000;
 const COUNTER: &str = "--portable --restart exec --cwd / -- \
     perl -e '$| = 1; for (1..1e6) { print qq($_\\n); select undef, undef, undef, 0.2 }'";
 
@@ -29,26 +31,67 @@ pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
     install_old(cluster, NO_STATE)?;
     has_log(cluster)?;
     let job = cluster.run(1, COUNTER)?;
-    upgrade_all(cluster, job, |_| Ok(()))?;
-    let home = home_of(cluster, job)?;
-    survives_power_cut(cluster, job, home)
+    let mut last = job;
+    for node in 1..=cluster.len() {
+        last = upgrade(cluster, node, job, last)?;
+        if node == 1 {
+            moves_both_ways(cluster, job)?;
+        }
+    }
+    survives_power_cut(cluster, job)
 }
 
-/// The same for a cluster that began with release 0.1.0, and creates its log only afterwards.
+/// In a cluster that began with release 0.1.0, node1 gets this release before the log exists.
 pub(crate) fn without_log(cluster: &mut Cluster) -> Result<()> {
     // A node that has job numbers but no log takes itself for an upgraded one.
     install_old(cluster, &format!("{NO_STATE} && echo 0 >/var/lib/holon/job-max"))?;
     let job = cluster.run(1, COUNTER)?;
-    let last = upgrade_all(cluster, job, refuses_to_finish)?;
-    cluster.sh(1, "! test -e /var/lib/holon/log-stage").context("it has switched unasked")?;
-    let status = cluster.sh(1, "clusterctl status")?;
-    ensure!(status.contains(FINISH), "the status has no reminder: {status}");
-    // The node that creates the log leads it, so the power cut also forces an election.
-    let home = home_of(cluster, job)?;
-    cluster.sh(home, FINISH)?;
-    numbers_follow(cluster, last)?;
+    take_out(cluster, 1)?;
+    fails(cluster, 2, FINISH, Some(5), "node1")?;
+    install_new(cluster, 1, &build::last()?)?;
+
+    awaits_finish(cluster, 1)?;
+    fails(cluster, 1, "clusterctl run -d --restart exec -- true", None, "no quorum")?;
+    let own = cluster.run_as_root(1, "-- true")?;
+    ensure!(own >= OWN_NUMBERS, "node1 got number {own} without a quorum");
+    let mut last = numbers_follow(cluster, 2, job)?;
     has_kept_counting(cluster, job)?;
-    survives_power_cut(cluster, job, home)
+
+    last = finish(cluster, last)?;
+    for node in 2..=cluster.len() {
+        last = upgrade(cluster, node, job, last)?;
+    }
+    survives_power_cut(cluster, job)?;
+
+    // All nodes get this release at once, and it creates the log itself.
+    let drop_log = "systemctl stop holond && rm -r /var/lib/holon/log /var/lib/holon/log-stage";
+    (1..=cluster.len()).try_for_each(|node| cluster.sh(node, drop_log).map(drop))?;
+    ready::start_daemons(cluster.instance())?;
+    awaits_finish(cluster, 2)?;
+    cluster.sh(2, &format!("clusterctl job show {job}"))?;
+    finish(cluster, last).map(drop)
+}
+
+fn fails(cluster: &Cluster, node: usize, line: &str, code: Option<i32>, text: &str) -> Result<()> {
+    let output = cluster.capture(node, &format!("{line} 2>&1"))?;
+    let (status, said) = (output.status, String::from_utf8_lossy(&output.stdout));
+    let has_failed = !status.success() && (code.is_none() || status.code() == code);
+    ensure!(has_failed && said.contains(text), "`{line}` on node{node}: {status}: {said}");
+    Ok(())
+}
+
+fn awaits_finish(cluster: &Cluster, node: usize) -> Result<()> {
+    cluster.sh(node, "! test -e /var/lib/holon/log-stage").context("it has switched unasked")?;
+    fails(cluster, node, "clusterctl status", Some(11), FINISH)
+}
+
+/// Has node2 create the log, and returns the last job number.
+fn finish(cluster: &Cluster, last: u32) -> Result<u32> {
+    // The nodes may not have exchanged their state yet.
+    cluster.sh(2, &format!("{FINISH} || {{ sleep 5 && {FINISH}; }}"))?;
+    is_healthy(cluster)?;
+    has_log(cluster)?;
+    numbers_follow(cluster, 1, last)
 }
 
 pub(crate) fn prepare_service() -> Result<()> {
@@ -75,6 +118,7 @@ fn upgrade_under_load(db: &mut Database<'_>, node: usize) -> Result<()> {
     db.cluster.sh(node, "clusterctl drain $(hostname) --timeout 6m")?;
     db.cluster.sh(node, UNLOAD)?;
     install_new(db.cluster, node, &build::last()?)?;
+    is_healthy(db.cluster)?;
     has_first_instance(db)
 }
 
@@ -121,40 +165,25 @@ fn cut_home_off(db: &mut Database<'_>) -> Result<()> {
     db.isolate(home, false)
 }
 
-fn refuses_to_finish(cluster: &Cluster) -> Result<()> {
-    let output = cluster.capture(1, FINISH)?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    let is_refused = output.status.code() == Some(5) && said.contains("node2");
-    ensure!(is_refused, "`{FINISH}` without node2: {}: {said}", output.status);
-    Ok(())
+fn take_out(cluster: &Cluster, node: usize) -> Result<()> {
+    cluster.sh(node, "clusterctl drain $(hostname)")?;
+    cluster.sh(node, UNLOAD).map(drop)
 }
 
-/// Returns the last job number. `without_node2` is called while that node has no module.
-fn upgrade_all(
-    cluster: &mut Cluster,
-    job: u32,
-    without_node2: fn(&Cluster) -> Result<()>,
-) -> Result<u32> {
-    let (new, mut last) = (build::last()?, job);
-    for node in 1..=cluster.len() {
-        let step = Step::start(format!("upgrade node{node}"));
-        cluster.sh(node, "clusterctl drain $(hostname)")?;
-        cluster.sh(node, UNLOAD)?;
-        if node == 2 {
-            without_node2(cluster)?;
-        }
-        install_new(cluster, node, &new)?;
-        last = numbers_follow(cluster, last)?;
-        has_kept_counting(cluster, job)?;
-        if node == 1 {
-            moves_both_ways(cluster, job)?;
-        }
-        step.done();
-    }
+/// Upgrades a node while `job` runs, and returns the last job number.
+fn upgrade(cluster: &mut Cluster, node: usize, job: u32, last: u32) -> Result<u32> {
+    let step = Step::start(format!("upgrade node{node}"));
+    take_out(cluster, node)?;
+    install_new(cluster, node, &build::last()?)?;
+    is_healthy(cluster)?;
+    let last = numbers_follow(cluster, 1, last)?;
+    has_kept_counting(cluster, job)?;
+    step.done();
     Ok(last)
 }
 
-fn survives_power_cut(cluster: &mut Cluster, job: u32, home: usize) -> Result<()> {
+fn survives_power_cut(cluster: &mut Cluster, job: u32) -> Result<()> {
+    let home = home_of(cluster, job)?;
     cluster.kill(home)?;
     let other = home % cluster.len() + 1;
     eventually("the job to run again elsewhere", 2 * SOON, || {
@@ -169,8 +198,7 @@ fn survives_power_cut(cluster: &mut Cluster, job: u32, home: usize) -> Result<()
 fn install_new(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
     template::install(&cluster.instance().ssh(node)?, packages)?;
     ready::start_daemons(cluster.instance())?;
-    cluster.sh(node, "sync; clusterctl uncordon $(hostname)")?;
-    is_healthy(cluster)
+    cluster.sh(node, "sync; clusterctl uncordon $(hostname)").map(drop)
 }
 
 /// Moves a home and a process in each direction, while only node1 has the new release.
@@ -186,11 +214,11 @@ fn moves_both_ways(cluster: &Cluster, job: u32) -> Result<()> {
     Ok(())
 }
 
-/// Checks that each node gets a job number from a quorum, and returns the last one.
-fn numbers_follow(cluster: &Cluster, mut last: u32) -> Result<u32> {
-    for node in 1..=cluster.len() {
+/// Checks that each node from `first` on gets a job number from a quorum. Returns the last one.
+fn numbers_follow(cluster: &Cluster, first: usize, mut last: u32) -> Result<u32> {
+    for node in first..=cluster.len() {
         let job = cluster.run_as_root(node, "-- true")?;
-        ensure!((last + 1..1_000_000).contains(&job), "node{node} got number {job} after {last}");
+        ensure!((last + 1..OWN_NUMBERS).contains(&job), "node{node} got {job} after {last}");
         cluster.sh(node, &format!("clusterctl job wait {job}"))?;
         last = job;
     }

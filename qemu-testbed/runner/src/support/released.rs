@@ -31,9 +31,11 @@ pub(crate) fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
 }
 
 pub(crate) fn has_log(cluster: &Cluster) -> Result<()> {
-    eventually("the old release to create its log", SOON, || {
-        let output = cluster.capture(1, "grep -x sealed /var/lib/holon/log-stage")?;
-        Ok(output.status.success().then_some(()))
+    (1..=cluster.len()).try_for_each(|node| {
+        eventually(&format!("node{node} to get the log"), SOON, || {
+            let output = cluster.capture(node, "grep -x sealed /var/lib/holon/log-stage")?;
+            Ok(output.status.success().then_some(()))
+        })
     })
 }
 
