@@ -103,6 +103,10 @@ fn check_spare(
     ensure!(!is_up || !volume.is_current_on(slot), "it has a copy of the volume {name}");
     let is_kept = volume.survivor_of(slot).is_ok_and(|it| has_data(it.node));
     ensure!(is_kept, "it has a copy of the volume {name}, and no other one is available");
+    ensure!(
+        !volume.is_in_repair || volume.node == slot,
+        "the other copy of the volume {name} is in repair until `clusterctl volume unmount {name}`"
+    );
     Ok(())
 }
 
@@ -178,6 +182,15 @@ mod tests {
             let result = check_spare(&named, 1, is_up, |node| node == 0);
             assert_eq!(result.is_ok(), expected, "{stale:?} {is_up}");
             assert!(check_spare(&named, 1, is_up, |_| false).is_err());
+        }
+    }
+
+    #[test]
+    fn a_node_does_not_leave_while_the_other_copy_is_in_repair() {
+        for owner in [0, 1] {
+            let mut named = mirror(owner, None);
+            named.volume.is_in_repair = true;
+            assert_eq!(check_spare(&named, 1, false, |_| true).is_ok(), owner == 1);
         }
     }
 }
