@@ -5,26 +5,24 @@ use holon_api::request::{Attach, Reply, Request};
 use holon_api::rows::{DrainResult, List, ModuleRow, Moved, ProcessRow, Remaining, Status};
 use holon_api::{ApiError, Code, ProcessId, API_VERSION, EXIT_NODE_LOST};
 use std::os::unix::net::UnixListener;
-use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 
 /// A daemon that answers as it is told.
 struct StandIn {
-    path: PathBuf,
+    dir: tempfile::TempDir,
     listener: UnixListener,
 }
 
 impl StandIn {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("holon-{}-{name}", std::process::id()));
-        let _ = std::fs::remove_file(&path);
-        let listener = UnixListener::bind(&path).expect("bound");
-        Self { path, listener }
+    fn new() -> Self {
+        let dir = tempfile::tempdir().expect("created");
+        let listener = UnixListener::bind(dir.path().join("socket")).expect("bound");
+        Self { dir, listener }
     }
 
     fn tool(&self, words: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_clusterctl"));
-        command.arg("--socket").arg(&self.path).args(words);
+        command.arg("--socket").arg(self.dir.path().join("socket")).args(words);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
@@ -34,12 +32,6 @@ impl StandIn {
         let connection = Connection::new(self.listener.accept().expect("a client").0);
         let frame = connection.receive::<Request>().expect("good").expect("a request");
         (connection, frame.value)
-    }
-}
-
-impl Drop for StandIn {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
     }
 }
 
@@ -61,7 +53,7 @@ fn outcome(child: Child) -> (Option<i32>, String) {
 /// `drain node2 2>&1 | head -2`.
 #[test]
 fn a_drain_goes_on_when_nobody_reads() {
-    let daemon = StandIn::new("drain");
+    let daemon = StandIn::new();
     let closed = || std::io::pipe().expect("a pipe").1;
     let mut command = daemon.tool(&["drain", "node2"]);
     let child = command.stdout(closed()).stderr(closed()).spawn().expect("started");
@@ -90,7 +82,7 @@ fn a_drain_goes_on_when_nobody_reads() {
 #[test]
 fn output_that_cannot_be_written_is_a_failure() {
     let full = || std::fs::File::options().write(true).open("/dev/full").expect("opened");
-    let daemon = StandIn::new("full");
+    let daemon = StandIn::new();
     let child = daemon.tool(&["run", "--", "cat"]).stdout(full()).spawn().expect("started");
     let (connection, _) = daemon.asked();
     started(&connection, true);
@@ -117,7 +109,7 @@ fn output_that_cannot_be_written_is_a_failure() {
 
 #[test]
 fn a_follower_that_has_missed_output_fails() {
-    let daemon = StandIn::new("behind");
+    let daemon = StandIn::new();
     let child = daemon.tool(&["job", "logs", "-f", "7"]).spawn().expect("started");
     let (connection, _) = daemon.asked();
     connection.send_with(&Reply::Stdout, b"half a li", &[]).expect("heard");
@@ -131,7 +123,7 @@ fn a_follower_that_has_missed_output_fails() {
 #[test]
 fn a_command_that_is_too_long_is_called_so() {
     // No daemon needs to be there for that.
-    let mut command = StandIn::new("long").tool(&["run", "--", "true"]);
+    let mut command = StandIn::new().tool(&["run", "--", "true"]);
     // The kernel takes no single one that is longer.
     for name in 0..9 {
         command.env(format!("LONG{name}"), "x".repeat(120_000));
@@ -143,7 +135,7 @@ fn a_command_that_is_too_long_is_called_so() {
 
 /// What `status` prints for the answer, and its exit status.
 fn said_of(status: &Status, words: &[&str]) -> (Option<i32>, String) {
-    let daemon = StandIn::new(&format!("status{}", words.len()));
+    let daemon = StandIn::new();
     let child = daemon.tool(words).spawn().expect("started");
     let (connection, request) = daemon.asked();
     assert!(matches!(request, Request::Status));
@@ -169,7 +161,7 @@ fn status_ends_with_another_code_when_something_is_wrong() {
 
 #[test]
 fn a_job_outlives_the_daemon() {
-    let daemon = StandIn::new("restart");
+    let daemon = StandIn::new();
     let child = daemon.tool(&["run", "--", "make"]).spawn().expect("started");
     let (connection, request) = daemon.asked();
     assert!(matches!(request, Request::Run(_)));
@@ -187,7 +179,7 @@ fn a_job_outlives_the_daemon() {
 
 #[test]
 fn output_that_is_missing_is_an_error() {
-    let daemon = StandIn::new("pipes");
+    let daemon = StandIn::new();
     let child = daemon.tool(&["run", "--on", "node2", "--", "make"]).spawn().expect("started");
     let (connection, _) = daemon.asked();
     started(&connection, true);
@@ -198,7 +190,7 @@ fn output_that_is_missing_is_an_error() {
 
 #[test]
 fn a_client_stays_with_a_job_that_runs_again() {
-    let daemon = StandIn::new("again");
+    let daemon = StandIn::new();
     let words = ["run", "--on", "node3", "--restart", "exec", "--", "make"];
     let child = daemon.tool(&words).spawn().expect("started");
     let (connection, _) = daemon.asked();
@@ -220,7 +212,7 @@ fn a_client_stays_with_a_job_that_runs_again() {
 
 #[test]
 fn the_loss_of_another_job_is_its_end() {
-    let daemon = StandIn::new("never");
+    let daemon = StandIn::new();
     let child = daemon.tool(&["run", "--on", "node3", "--", "make"]).spawn().expect("started");
     let (connection, _) = daemon.asked();
     started(&connection, true);
@@ -230,8 +222,8 @@ fn the_loss_of_another_job_is_its_end() {
 
 /// `migrate 7` of a job with these heads. One below 10 ends and leaves its successor as an orphan;
 /// one from 100 on is refused.
-fn job_moved(name: &str, first: &[u32]) -> (Option<i32>, String, String) {
-    let daemon = StandIn::new(name);
+fn job_moved(first: &[u32]) -> (Option<i32>, String, String) {
+    let daemon = StandIn::new();
     let mut tool = daemon.tool(&["migrate", "7", "--to", "node2", "-o", "json"]);
     let mut heads = first.to_vec();
     let listener = daemon.listener.try_clone().expect("a copy");
@@ -266,21 +258,21 @@ fn job_moved(name: &str, first: &[u32]) -> (Option<i32>, String, String) {
 
 #[test]
 fn a_jobs_move_takes_the_orphans_of_a_head_that_ends() {
-    let (code, moved, _) = job_moved("orphans", &[9]);
+    let (code, moved, _) = job_moved(&[9]);
     assert!(code == Some(0) && moved.contains("\"7.10\""), "{code:?} {moved}");
-    let (code, _, said) = job_moved("endless", &[2]);
+    let (code, _, said) = job_moved(&[2]);
     assert!(code == Some(4) && said.contains("7.7"), "{code:?} {said}");
 }
 
 #[test]
 fn a_jobs_move_goes_on_past_a_refusal() {
-    let (code, moved, said) = job_moved("partly", &[100, 101, 20]);
+    let (code, moved, said) = job_moved(&[100, 101, 20]);
     assert_eq!(code, Some(4));
     assert!(
         moved.contains("\"7.20\"") && said.contains("7.100") && said.contains("7.101"),
         "{said}"
     );
-    let (code, moved, said) = job_moved("lone", &[100]);
+    let (code, moved, said) = job_moved(&[100]);
     assert_eq!((code, &*moved), (Some(5), ""));
     assert!(said.contains("\"why\":\"(R08 socket)\""), "{said}");
 }
@@ -297,7 +289,7 @@ fn assert_printed_unchanged(format: &str, module: &str) {
         serde_json::from_str(text).expect("a sample parses")
     }
     let samples = format!("{}/../holond/tests/released/{format}/json", env!("CARGO_MANIFEST_DIR"));
-    let daemon = StandIn::new("released");
+    let daemon = StandIn::new();
     let mut count = 0;
     for entry in std::fs::read_dir(samples).expect("the samples") {
         let path = entry.expect("a sample").path();

@@ -127,12 +127,11 @@ fn bad_keys_and_networks_are_refused() {
 #[test]
 fn a_file_that_anybody_may_write_is_refused() {
     use std::os::unix::fs::PermissionsExt;
-    let path = std::env::temp_dir().join(format!("holon-nodes-{}.toml", std::process::id()));
+    let path = tempfile::NamedTempFile::new().expect("created").into_temp_path();
     fs::write(&path, GOOD).expect("writes");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).expect("chmod");
     let error = Config::load(&path).expect_err("refused");
     assert!(error.to_string().contains("chmod o-w"), "{error}");
-    let _ = fs::remove_file(&path);
 }
 
 #[test]

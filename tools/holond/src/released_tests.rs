@@ -25,15 +25,14 @@ fn file_names(dir: &Path) -> Vec<String> {
 }
 
 /// A writable copy of a sample.
-struct StateDir(PathBuf);
+struct StateDir(tempfile::TempDir);
 
 impl StateDir {
     fn copy_of(sample: &str) -> Self {
-        let dir = std::env::temp_dir().join(format!("holon-{sample}-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("created");
+        let dir = tempfile::tempdir().expect("created");
         let from = samples().join(sample);
         for name in file_names(&from).into_iter().filter(|name| from.join(name).is_file()) {
-            fs::copy(from.join(&name), dir.join(&name)).expect("copied");
+            fs::copy(from.join(&name), dir.path().join(&name)).expect("copied");
         }
         Self(dir)
     }
@@ -41,21 +40,17 @@ impl StateDir {
     /// Loads it as the daemon does when it starts.
     fn start(&self) -> Arc<Daemon> {
         // The first sample has no configuration of its own.
-        let text = fs::read_to_string(self.0.join("nodes.toml"))
+        let text = fs::read_to_string(self.0.path().join("nodes.toml"))
             .or_else(|_| fs::read_to_string(samples().join("format-2/nodes.toml")))
             .expect("read");
         let config = Config::parse(&text, "node1").expect("a valid file");
-        let daemon =
-            Daemon::new(Node::new(config, Err("no module".into()), &self.0), Tunnel::default());
+        let daemon = Daemon::new(
+            Node::new(config, Err("no module".into()), self.0.path()),
+            Tunnel::default(),
+        );
         membership::persist::load(&daemon.cluster).expect("the members are loaded");
         store::load(&daemon.cluster);
         daemon
-    }
-}
-
-impl Drop for StateDir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 

@@ -130,18 +130,14 @@ fn summary(event: &EventRow) -> String {
 mod tests {
     use super::*;
 
-    fn log(name: &str) -> EventLog {
-        let path = std::env::temp_dir().join(format!("holon-events-{}-{name}", std::process::id()));
-        EventLog::open("node1", path)
-    }
-
     fn event(kind: &str) -> EventRow {
         EventRow { kind: kind.into(), ..EventRow::default() }
     }
 
     #[test]
     fn numbers_go_on_after_a_restart() {
-        let first = log("restart");
+        let dir = tempfile::tempdir().expect("created");
+        let first = EventLog::open("node1", dir.path().join("events"));
         first.note(event("node-up"));
         first.note(event("node-down"));
         let again = EventLog::open("node1", first.path.clone());
@@ -150,20 +146,20 @@ mod tests {
         assert_eq!(last_seq, 3);
         assert_eq!(all.iter().map(|e| e.seq).collect::<Vec<_>>(), [1, 2, 3]);
         assert_eq!(again.after(2).0.len(), 1);
-        let _ = fs::remove_file(&again.path);
     }
 
     #[test]
     fn a_reason_is_no_second_event() {
-        let log = log("reason");
+        let dir = tempfile::tempdir().expect("created");
+        let log = EventLog::open("node1", dir.path().join("events"));
         log.note(EventRow { reason: Some("can't run x\n<0>y".into()), ..event("job-lost") });
         assert_eq!(log.after(0).0[0].reason.as_deref(), Some("can't run x <0>y"));
-        let _ = fs::remove_file(&log.path);
     }
 
     #[test]
     fn followers_are_woken() {
-        let log = std::sync::Arc::new(log("follow"));
+        let dir = tempfile::tempdir().expect("created");
+        let log = std::sync::Arc::new(EventLog::open("node1", dir.path().join("events")));
         let follower = std::thread::spawn({
             let log = log.clone();
             move || log.wait_after(0, Duration::from_secs(20))
@@ -172,6 +168,5 @@ mod tests {
         let got = follower.join().expect("no panic");
         assert_eq!(got[0].kind, "job-started");
         assert!(log.wait_after(1, Duration::from_millis(1)).is_empty());
-        let _ = fs::remove_file(&log.path);
     }
 }

@@ -29,9 +29,8 @@ mod tests {
 
     #[test]
     fn odd_bytes_cost_no_line() {
-        let path = std::env::temp_dir().join(format!("holon-text-{}", std::process::id()));
+        let path = tempfile::NamedTempFile::new().expect("created").into_temp_path();
         fs::write(&path, b"# f\xfcr alle\n/srv *(ro)\n").expect("written");
         assert_eq!(read(&path).expect("read"), "# f\\374r alle\n/srv *(ro)\n");
-        fs::remove_file(&path).expect("removed");
     }
 }

@@ -211,12 +211,11 @@ mod tests {
 
     #[test]
     fn late_answers_are_dropped_and_broken_connections_made_anew() {
-        let path = std::env::temp_dir().join(format!("holon-handle-{}", std::process::id()));
-        let _ = std::fs::remove_file(&path);
+        let dir = tempfile::tempdir().expect("created");
+        let path = dir.path().join("socket");
         let listener = UnixListener::bind(&path).expect("bound");
         let own = i32::try_from(std::process::id()).expect("a PID");
-        let handle =
-            Arc::new(InitHandle::connect(INSTANCE, 0, own, path.clone()).expect("connected"));
+        let handle = Arc::new(InitHandle::connect(INSTANCE, 0, own, path).expect("connected"));
         let (news, told) = channel();
         let reader = std::thread::spawn({
             let handle = handle.clone();
@@ -253,6 +252,5 @@ mod tests {
         drop((listener, init));
         assert_eq!(told.recv_timeout(LONG), Ok(InitEvent::Gone));
         reader.join().expect("no panic");
-        let _ = std::fs::remove_file(path);
     }
 }

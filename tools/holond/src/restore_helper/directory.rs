@@ -58,16 +58,10 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn folder(name: &str) -> std::path::PathBuf {
-        let path = std::env::temp_dir().join(format!("holon-files-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir(&path).expect("made");
-        fs::canonicalize(path).expect("there")
-    }
-
     #[test]
     fn only_the_same_directory_is_opened() {
-        let dir = folder("same");
+        let top = tempfile::tempdir().expect("created");
+        let dir = fs::canonicalize(&top).expect("there");
         let path = dir.join("work");
         fs::create_dir(&path).expect("made");
         let inode = inode_of(&fs::metadata(&path).expect("there"));
@@ -79,6 +73,5 @@ mod tests {
         std::os::unix::fs::symlink(&dir, dir.join("link")).expect("linked");
         assert_eq!(open(&dir.join("link/old")).err(), Some(Errno::ELOOP));
         assert!(open(&dir.join("old")).is_ok(), "it is the directory that counts");
-        fs::remove_dir_all(dir).expect("removed");
     }
 }

@@ -53,9 +53,8 @@ mod tests {
 
     #[test]
     fn a_shutdown_that_was_called_off_leaves_it_as_it_was() {
-        let dir = std::env::temp_dir().join(format!("holon-scope-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("made");
-        let (knob, note) = (dir.join("knob"), dir.join("note"));
+        let dir = tempfile::tempdir().expect("created");
+        let (knob, note) = (dir.path().join("knob"), dir.path().join("note"));
         let set = |value: &str| fs::write(&knob, value).expect("written");
         let value = || fs::read_to_string(&knob).expect("read").trim().to_owned();
         set("2\n");
@@ -73,6 +72,5 @@ mod tests {
         set("1\n");
         reopen_at(&knob, &note).expect("left alone");
         assert_eq!(value(), "1");
-        fs::remove_dir_all(dir).expect("removed");
     }
 }

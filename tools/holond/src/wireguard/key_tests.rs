@@ -3,35 +3,12 @@
 use super::*;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{symlink, PermissionsExt};
-use std::path::PathBuf;
 
 const KEY: &str = "yAnz5TF+lXXJte14tji3zlMNq+hd2rYUIgJBgB3fBmk=";
 
 /// A private key for other tests.
 pub(in crate::wireguard) fn private(text: &str) -> PrivateKey {
     PrivateKey(text.into())
-}
-
-/// A temporary directory for one test, which is removed when dropped.
-struct Dir(PathBuf);
-
-impl Dir {
-    fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("holon-key-{}-{name}", std::process::id()));
-        let _ = fs::remove_dir_all(&path);
-        fs::create_dir_all(&path).expect("makes it");
-        Self(path)
-    }
-
-    fn file(&self) -> PathBuf {
-        self.0.join("wireguard.key")
-    }
-}
-
-impl Drop for Dir {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
-    }
 }
 
 #[test]
@@ -49,35 +26,37 @@ fn keys_are_what_wg_prints() {
 
 #[test]
 fn a_written_key_is_read_and_nobody_elses() {
-    let dir = Dir::new("written");
-    write(&dir.file(), KEY).expect("writes");
-    assert_eq!(fs::metadata(dir.file()).expect("there").mode() & 0o777, 0o600);
-    assert_eq!(read(&dir.file()).ok().flatten().expect("a key").reveal(), KEY);
+    let dir = tempfile::tempdir().expect("created");
+    let file = dir.path().join("wireguard.key");
+    write(&file, KEY).expect("writes");
+    assert_eq!(fs::metadata(&file).expect("there").mode() & 0o777, 0o600);
+    assert_eq!(read(&file).ok().flatten().expect("a key").reveal(), KEY);
     // Another one that is made at the same time does not replace it.
     let other = format!("B{}", &KEY[1..]);
-    write(&dir.file(), &other).expect("finds one");
-    assert_eq!(read(&dir.file()).ok().flatten().expect("a key").reveal(), KEY);
-    assert_eq!(fs::read_dir(&dir.0).expect("a folder").count(), 1, "no leftovers");
+    write(&file, &other).expect("finds one");
+    assert_eq!(read(&file).ok().flatten().expect("a key").reveal(), KEY);
+    assert_eq!(fs::read_dir(dir.path()).expect("a folder").count(), 1, "no leftovers");
 }
 
 #[test]
 fn what_cannot_be_trusted_is_refused() {
-    let dir = Dir::new("refused");
+    let dir = tempfile::tempdir().expect("created");
+    let file = dir.path().join("wireguard.key");
     let why = |path: &Path| read(path).err();
-    assert!(matches!(read(&dir.file()), Ok(None)));
+    assert!(matches!(read(&file), Ok(None)));
     for (text, is_good) in [(KEY, true), ("x\n", false), ("", false), (&KEY.repeat(20), false)] {
-        fs::write(dir.file(), text).expect("writes");
-        fs::set_permissions(dir.file(), Permissions::from_mode(0o600)).expect("chmod");
+        fs::write(&file, text).expect("writes");
+        fs::set_permissions(&file, Permissions::from_mode(0o600)).expect("chmod");
         let expected = (!is_good).then_some(KeyError::Shape);
-        assert_eq!(why(&dir.file()), expected, "{text}");
+        assert_eq!(why(&file), expected, "{text}");
     }
-    fs::write(dir.file(), [0xff; 44]).expect("writes");
-    assert_eq!(why(&dir.file()), Some(KeyError::Shape));
-    fs::write(dir.file(), KEY).expect("writes");
-    fs::set_permissions(dir.file(), Permissions::from_mode(0o640)).expect("chmod");
-    assert_eq!(why(&dir.file()), Some(KeyError::Open(0o640)));
-    let link = dir.0.join("link");
-    symlink(dir.file(), &link).expect("links");
+    fs::write(&file, [0xff; 44]).expect("writes");
+    assert_eq!(why(&file), Some(KeyError::Shape));
+    fs::write(&file, KEY).expect("writes");
+    fs::set_permissions(&file, Permissions::from_mode(0o640)).expect("chmod");
+    assert_eq!(why(&file), Some(KeyError::Open(0o640)));
+    let link = dir.path().join("link");
+    symlink(&file, &link).expect("links");
     assert_eq!(why(&link), Some(KeyError::NoFile));
-    assert_eq!(why(&dir.0), Some(KeyError::NoFile));
+    assert_eq!(why(dir.path()), Some(KeyError::NoFile));
 }

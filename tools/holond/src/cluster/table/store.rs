@@ -287,14 +287,11 @@ mod tests {
 
     #[test]
     fn a_table_is_whole_until_a_record_is_lost() {
-        let dir = std::env::temp_dir().join(format!("holon-keep-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("made");
-        let path = dir.join(WHOLE_SINCE);
-        fs::write(&path, "2026-01-01T00:00:00.000Z").expect("written");
-        assert_eq!(whole_since(&dir, true), "2026-01-01T00:00:00.000Z");
-        let anew = whole_since(&dir, false);
+        let dir = tempfile::tempdir().expect("created");
+        fs::write(dir.path().join(WHOLE_SINCE), "2026-01-01T00:00:00.000Z").expect("written");
+        assert_eq!(whole_since(dir.path(), true), "2026-01-01T00:00:00.000Z");
+        let anew = whole_since(dir.path(), false);
         assert!(anew.as_str() > "2026-01-01T00:00:00.000Z");
-        assert_eq!(whole_since(&dir, true), anew);
-        fs::remove_dir_all(dir).expect("removed");
+        assert_eq!(whole_since(dir.path(), true), anew);
     }
 }
