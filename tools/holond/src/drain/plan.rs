@@ -267,18 +267,14 @@ mod tests {
             id: ProcessId { job: 3, pid },
             job: 3,
             pid,
-            parent: 0,
             origin: format!("node{}", pid / 65_536 + 1),
-            has_surrogate: false,
             user: "root".into(),
             home: "node1".into(),
             node: "node2".into(),
             state: ProcessState::Running,
             local_bytes: bytes,
-            remote_bytes: 0,
             command: "counter out".into(),
-            cpu_ms: None,
-            waits_for: None,
+            ..ProcessRow::default()
         }
     }
 

@@ -129,21 +129,11 @@ mod tests {
     #[test]
     fn the_row_that_is_not_moving_is_the_bodys() {
         let row = |pid, node: &str, state| ProcessRow {
-            parent: 0,
-            origin: "node1".into(),
-            has_surrogate: false,
             id: ProcessId { job: 3, pid },
-            job: 3,
             pid,
-            user: "root".into(),
-            home: "node1".into(),
             node: node.into(),
             state,
-            local_bytes: 0,
-            remote_bytes: 0,
-            command: "counter".into(),
-            cpu_ms: None,
-            waits_for: None,
+            ..ProcessRow::default()
         };
         let rows = vec![
             row(17, "node1", ProcessState::Moving),

@@ -182,20 +182,9 @@ mod tests {
     fn who_runs_there_and_who_comes_from_there() {
         let row = |pid, node: &str| ProcessRow {
             id: ProcessId { job: 3, pid },
-            job: 3,
-            pid,
-            parent: 0,
             origin: format!("node{}", pid / 65_536 + 1),
-            has_surrogate: false,
-            user: "root".into(),
-            home: "node1".into(),
             node: node.into(),
-            state: holon_api::ProcessState::Running,
-            local_bytes: 0,
-            remote_bytes: 0,
-            command: "counter".into(),
-            cpu_ms: None,
-            waits_for: None,
+            ..ProcessRow::default()
         };
         let rows = [row(17, "node1"), row(65_537, "node1"), row(18, "node2"), row(65_538, "node2")];
         let hurt = by_place(&rows, "node2");
