@@ -52,5 +52,32 @@ fn check_out(work: &Path) -> Result<PathBuf> {
     git.current_dir(place::repo()).args(["archive", "-o"]).arg(&archive).arg(COMMIT);
     process::output(&mut git).context("a shallow clone needs `git fetch --unshallow` first")?;
     process::output(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&repo))?;
+    link_packaging(&repo)?;
     Ok(repo)
+}
+
+/// The release has its packaging in another place than the one in which [`contents`] looks.
+fn link_packaging(repo: &Path) -> Result<()> {
+    if !contents::debian(repo).exists() {
+        let dev = repo.join("tools/dev");
+        fs::create_dir_all(&dev)?;
+        std::os::unix::fs::symlink("../packages", dev.join("packages"))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_packaging_of_the_release_is_found_also_in_a_second_attempt() -> Result<()> {
+        let repo = tempfile::tempdir()?;
+        fs::create_dir_all(repo.path().join("tools").join("packages/debian"))?;
+        for _ in 0..2 {
+            link_packaging(repo.path())?;
+            assert!(contents::debian(repo.path()).is_dir());
+        }
+        Ok(())
+    }
 }

@@ -41,7 +41,7 @@ const AREAS: &[(&str, &[&str])] = &[
     ("kernel-mod/shim/linux/net/socket", &["sockets-"]),
     ("kernel-mod/shim/linux/task/syscall_guard", &["balance-guard", "sockets-cases"]),
     ("kernel-mod/src/fs/", FILES),
-    ("kernel-mod/src/job/lifecycle/fence", &["job-fence-"]),
+    ("kernel-mod/src/job/fence", &["job-fence-"]),
     ("kernel-mod/src/net/", TRANSPORT),
     ("kernel-mod/src/pager/", SWAP),
     ("kernel-mod/src/postcopy/", &["move-", "far-memory", "source-", "speed-stream", "speed-hot"]),
