@@ -297,7 +297,7 @@ fn thousands_of_entries_need_few_descriptors() {
 
 #[test]
 fn a_full_mount_inside_the_tree_loses_nothing() {
-    with_mounts("changes::a_full_mount_inside_the_tree_loses_nothing", |rig| {
+    with_mounts(|rig| {
         mount(&rig.top.join("small"), "64k");
         ["small/model", "outer"].into_iter().for_each(|it| rig.write(it, "old"));
         let mut transaction = rig.begin(Options::all_or_nothing());
@@ -324,7 +324,7 @@ fn a_full_mount_inside_the_tree_loses_nothing() {
 
 #[test]
 fn entries_in_the_lower_layer_of_an_overlay_are_no_conflicts() {
-    with_mounts("changes::entries_in_the_lower_layer_of_an_overlay_are_no_conflicts", |rig| {
+    with_mounts(|rig| {
         let layers = rig.top.with_file_name("layers");
         mount(&layers, "1m");
         for name in ["lower/gone", "upper", "work"] {
@@ -342,7 +342,7 @@ fn entries_in_the_lower_layer_of_an_overlay_are_no_conflicts() {
         let flags = rustix::mount::MountFlags::empty();
         if rustix::mount::mount("overlay", &rig.top, "overlay", flags, options.as_c_str()).is_err()
         {
-            return eprintln!("skipped, because overlays are not available");
+            return holon_simkit::privileges::skip("it needs overlayfs");
         }
         let mut transaction = rig.begin(Options::all_or_nothing());
         let changes = vec![

@@ -9,7 +9,6 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 const NOBODY: u32 = 65534;
 
@@ -36,24 +35,14 @@ pub(crate) fn as_user(test: impl FnOnce(&Rig) + Send) {
     std::thread::scope(|scope| scope.spawn(run).join()).expect("the test passes");
 }
 
-/// Runs the test of this name again in a mount namespace, where it can call [`mount`].
-pub(crate) fn with_mounts(name: &str, test: impl FnOnce(&Rig)) {
+/// Runs the calling test again in a mount namespace, where it can call [`mount`].
+pub(crate) fn with_mounts(test: impl FnOnce(&Rig)) {
     const BASE: &str = "HOLON_FILETREE_TEST_BASE";
     if let Some(base) = std::env::var_os(BASE) {
         return test(&Rig::new(base.as_ref()));
     }
-    let works = |flags: &&str| {
-        Command::new("unshare").args([flags, "true"]).output().is_ok_and(|it| it.status.success())
-    };
-    let Some(flags) = ["-m", "-Urm"].into_iter().find(works) else {
-        return eprintln!("skipped, because mount namespaces are not available");
-    };
     let base = tempfile::tempdir().expect("a directory");
-    let mut command = Command::new("unshare");
-    command.arg(flags).arg(std::env::current_exe().expect("a path")).args(["--exact", name]);
-    let output = command.env(BASE, base.path()).output().expect("started");
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains("1 passed"), "{text}");
+    holon_simkit::privileges::repeat_with_mounts(&[(BASE, base.path().as_os_str())]);
 }
 
 pub(crate) fn mount(path: &Path, size: &str) {

@@ -117,7 +117,7 @@ fn a_damaged_journal_deletes_nothing() {
 
 #[test]
 fn versions_wait_in_the_directory_while_the_store_is_full() {
-    with_mounts("store::versions_wait_in_the_directory_while_the_store_is_full", |outer| {
+    with_mounts(|outer| {
         mount(&outer.kept, "256k");
         let rig = Rig::new(outer.top.parent().expect("a parent"));
         let old = "x".repeat(150_000);

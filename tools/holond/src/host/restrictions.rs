@@ -85,6 +85,7 @@ mod tests {
 
     #[test]
     fn the_options_of_a_mount_are_reproduced() {
+        holon_simkit::needs_mounts!();
         let no_symfollow = MsFlags::from_bits_retain(libc::MS_NOSYMFOLLOW);
         for flags in [MsFlags::empty(), MsFlags::MS_RDONLY, MsFlags::MS_NOEXEC, no_symfollow] {
             with_tmpfs(flags, |top| assert_eq!(Restrictions::of(top).mount_flags(), flags));
@@ -93,6 +94,7 @@ mod tests {
 
     #[test]
     fn protected_files_are_recognized() {
+        holon_simkit::needs_root!();
         with_tmpfs(MsFlags::empty(), |top| {
             let file = std::fs::File::create(top.join("file")).expect("created");
             for (flags, name) in [

@@ -97,6 +97,7 @@ mod tests {
 
     #[test]
     fn the_rights_last_only_for_the_work() {
+        holon_simkit::needs_root!();
         let secret = tempfile::NamedTempFile::new().expect("a file");
         let nobody = account("nobody").expect("everywhere");
         assert!(as_user(&nobody, || Ok(File::open(secret.path()).is_err())).expect("switched"));

@@ -184,6 +184,7 @@ mod tests {
 
     #[test]
     fn the_workspace_appears_at_any_harmless_path() -> Result<()> {
+        holon_simkit::needs_root!(Ok(()));
         let top = tempfile::tempdir()?;
         let open = ["", "stage", "work", "home", "home/open"].map(|name| (name, 0o755));
         let others = [("home/closed", 0o700), ("shared", 0o777), ("unlisted", 0o711)];

@@ -275,6 +275,7 @@ mod tests {
 
     #[test]
     fn a_directory_is_created_with_the_rights_of_the_user() -> Result<()> {
+        holon_simkit::needs_root!(Ok(()));
         use std::os::unix::fs::{MetadataExt, PermissionsExt};
         let (top, nobody) = (tempfile::tempdir()?, account("nobody").expect("everywhere"));
         let path = top.path().join("old");

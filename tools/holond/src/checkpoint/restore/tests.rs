@@ -27,6 +27,7 @@ fn read(reader: &Reader) -> Saved<'_> {
 
 #[test]
 fn the_released_checkpoint_can_become_a_new_job() {
+    holon_simkit::needs_root!();
     let reader = sample();
     let mut saved = read(&reader);
     assert_eq!((saved.job.name.as_deref(), &*saved.job.command), (Some("sample"), "/opt/sample"));
@@ -42,6 +43,7 @@ fn the_released_checkpoint_can_become_a_new_job() {
 
 #[test]
 fn an_image_in_a_sandbox_has_the_filter_exactly_once() {
+    holon_simkit::needs_root!();
     let (reader, mut user) = (sample(), account("nobody").expect("everywhere"));
     let mut saved = read(&reader);
     user.sandbox = Some(Box::default());
@@ -56,6 +58,7 @@ fn an_image_in_a_sandbox_has_the_filter_exactly_once() {
 
 #[test]
 fn sections_of_different_jobs_are_refused() {
+    holon_simkit::needs_root!();
     let reader = sample();
     let mut job = read(&reader).job;
     job.main_pid += 1;
@@ -64,6 +67,7 @@ fn sections_of_different_jobs_are_refused() {
 
 #[test]
 fn a_process_that_has_lowered_a_limit_below_its_use_is_refused() {
+    holon_simkit::needs_root!();
     let reader = sample();
     let mut images = read(&reader).processes.images;
     let (manifest, frozen) = (&mut images.manifests[0], &mut images.frozen[0]);

@@ -70,6 +70,7 @@ mod tests {
 
     #[test]
     fn a_lender_gets_no_home_and_none_of_its_settings() -> Result<()> {
+        holon_simkit::needs_root!(Ok(()));
         let directory = tempfile::tempdir()?;
         let top = directory.path().canonicalize()?;
         fs::set_permissions(&top, fs::Permissions::from_mode(0o755))?;

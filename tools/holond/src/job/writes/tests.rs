@@ -4,6 +4,7 @@ use super::fanotify::{self, Event, MountUsers};
 use super::history::Writer;
 use super::*;
 use crate::cluster::record::tests::record;
+use holon_simkit::privileges::skip;
 use std::process::Command;
 
 fn history() -> History {
@@ -135,6 +136,8 @@ fn a_torn_file_is_read_up_to_the_power_cut() {
     assert_eq!([at("/w/torn", 15), at("/w/torn", 9)], [Author::Unknown, Author::Blind]);
 }
 
+const NO_WATCH: &str = "it needs root and a recent fanotify";
+
 /// A directory on a watched file system, or `None` without the rights for that.
 fn watched() -> Option<(tempfile::TempDir, Group)> {
     let top = tempfile::tempdir_in("/dev/shm").ok()?;
@@ -150,7 +153,7 @@ fn shell(directory: &Path, script: &str) {
 
 #[test]
 fn the_kernel_names_the_cgroup_of_a_process_that_has_been_reaped() {
-    let Some((top, mut group)) = watched() else { return };
+    let Some((top, mut group)) = watched() else { return skip(NO_WATCH) };
     shell(top.path(), "echo >a; mv a b; mkdir c d; chmod 700 c; echo >d/e; rm -r d; : >>b");
     let batch = group.read(|path| path.starts_with(top.path()) && path != top.path());
     assert!(!batch.is_incomplete);
@@ -173,9 +176,8 @@ fn a_btrfs_subvolume_is_watched_through_its_top_level() {
     let run = |script| Command::new("sh").args(["-ec", script]).current_dir(&top).output();
     let mount = "mkdir m; truncate -s 120M disk; mkfs.btrfs disk; mount -o loop disk m; \
                  btrfs subvolume create m/@; umount m; mount -o loop,subvol=@ disk m";
-    // This needs root and btrfs-progs.
     if !run(mount).is_ok_and(|it| it.status.success()) {
-        return;
+        return skip("it needs root and btrfs-progs");
     }
     let file = top.path().join("m/a");
     let watch = || {
@@ -191,7 +193,7 @@ fn a_btrfs_subvolume_is_watched_through_its_top_level() {
 
 #[test]
 fn a_mount_reveals_the_threads_that_use_it() {
-    let Some((top, _)) = watched() else { return };
+    let Some((top, _)) = watched() else { return skip(NO_WATCH) };
     let users = MountUsers::new([top.path().to_owned()].into_iter()).expect("a group");
     fs::write(top.path().join("a"), "x").expect("written");
     assert!(users.threads().contains(&nix::unistd::gettid().as_raw()));
@@ -199,7 +201,7 @@ fn a_mount_reveals_the_threads_that_use_it() {
 
 #[test]
 fn a_write_back_is_the_work_of_its_job_and_a_restart_loses_nothing() {
-    let Some((top, _)) = watched() else { return };
+    let Some((top, _)) = watched() else { return skip(NO_WATCH) };
     let (state, tops) = (tempfile::tempdir().expect("a directory"), [top.path().to_owned()]);
     let (recorder, jobs) = (Recorder::new(state.path()), [record(7, 0), record(8, 0)]);
     let checkpoint =

@@ -221,6 +221,7 @@ impl Bench {
 
 #[test]
 fn random_changes_reach_the_copy_and_then_the_original() {
+    holon_simkit::needs_root!();
     for seed in 0..24 {
         let bench = Bench::new(seed % 2 == 1, &random_operations(seed));
         bench.leave(&random_operations(seed + 100));
@@ -234,6 +235,7 @@ fn random_changes_reach_the_copy_and_then_the_original() {
 
 #[test]
 fn a_job_that_was_lent_changes_its_original_only_through_checks() {
+    holon_simkit::needs_root!();
     for (script, refusal) in [
         ("echo 2 >a; ln -s a b; touch .git/index", None),
         ("chmod u+s a", Some("set-ID")),
@@ -262,6 +264,7 @@ fn a_job_that_was_lent_changes_its_original_only_through_checks() {
 
 #[test]
 fn a_rollback_undoes_random_changes() {
+    holon_simkit::needs_root!();
     for seed in 0..12 {
         let bench = Bench::new(false, &random_operations(seed));
         let (reader, expected) = (bench.checkpoint(|_| ()), state(&bench.original));
@@ -274,6 +277,7 @@ fn a_rollback_undoes_random_changes() {
 
 #[test]
 fn a_changed_original_is_left_alone_and_the_results_can_be_fetched() {
+    holon_simkit::needs_root!();
     for change in ["echo 2 >input", "rm input", ": >result.log", "mv ../work ../moved"] {
         let bench = Bench::new(false, "echo 1 >input");
         bench.leave(":");
@@ -290,6 +294,7 @@ fn a_changed_original_is_left_alone_and_the_results_can_be_fetched() {
 
 #[test]
 fn in_a_partial_directory_only_the_same_entry_conflicts() {
+    holon_simkit::needs_root!();
     let run = |change| {
         let bench = Bench::new(true, "echo 1 | tee input output other; mkdir gone others");
         bench.leave(":");
@@ -307,6 +312,7 @@ fn in_a_partial_directory_only_the_same_entry_conflicts() {
 
 #[test]
 fn a_missing_temporary_file_comes_back_only_if_the_job_uses_it() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, ":");
     let tree = original::tree(&bench.record(), 0).expect("readable");
     let after = |script| {
@@ -331,6 +337,7 @@ fn a_missing_temporary_file_comes_back_only_if_the_job_uses_it() {
 
 #[test]
 fn a_link_from_outside_sees_an_append_but_not_a_replacement() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 | tee grown swapped; ln grown swapped ..");
     bench.leave(":");
     sh(&bench.copy, "echo 2 >>grown; echo 3 >new; mv new swapped");
@@ -340,6 +347,7 @@ fn a_link_from_outside_sees_an_append_but_not_a_replacement() {
 
 #[test]
 fn an_interrupted_write_back_is_no_conflict() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, &random_operations(1));
     bench.leave(":");
     sh(&bench.copy, &random_operations(2));
@@ -351,6 +359,7 @@ fn an_interrupted_write_back_is_no_conflict() {
 
 #[test]
 fn a_file_that_the_user_cannot_read_is_not_copied() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, ":");
     let _secret = tempfile::NamedTempFile::new_in(&bench.original).expect("root's");
     let tree = original::tree(&bench.record(), 0).expect("readable");
@@ -360,6 +369,7 @@ fn a_file_that_the_user_cannot_read_is_not_copied() {
 
 #[test]
 fn an_exported_checkpoint_never_changes_the_original() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 >file");
     let reader = bench.checkpoint(|it| {
         let attributes = &mut it.entries[1].1.attributes;
@@ -375,6 +385,7 @@ fn an_exported_checkpoint_never_changes_the_original() {
 
 #[test]
 fn an_invalid_listing_is_refused() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "ln -s .. a; echo 1 >b");
     let is_refused = |edit: &dyn Fn(&mut StoredDirectory)| {
         Files::read(&bench.checkpoint(edit), &bench.record().account, Audience::User).is_err()
@@ -395,6 +406,7 @@ fn an_invalid_listing_is_refused() {
 
 #[test]
 fn a_fetch_follows_symbolic_links_but_not_the_descriptors_of_the_daemon() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "ln -s . link");
     let (user, held) = (bench.record().account, fs::File::open(&bench.original).expect("there"));
     assert!(empty_directory(&link_to(&held).join("a"), &user).is_err());
@@ -405,6 +417,7 @@ fn a_fetch_follows_symbolic_links_but_not_the_descriptors_of_the_daemon() {
 
 #[test]
 fn a_stub_does_not_remove_an_entry_of_the_baseline() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, "mkdir others; echo 1 | tee other others/x");
     bench.leave(":");
     let tree = original::tree(&bench.record(), 0).expect("readable");
@@ -416,6 +429,7 @@ fn a_stub_does_not_remove_an_entry_of_the_baseline() {
 
 #[test]
 fn a_second_pass_keeps_the_new_mode_of_an_original() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, "chmod 755 .");
     bench.leave(":");
     sh(&bench.copy, "echo 1 >new");
@@ -431,6 +445,7 @@ fn a_second_pass_keeps_the_new_mode_of_an_original() {
 
 #[test]
 fn a_new_extended_attribute_of_an_original_is_kept() {
+    holon_simkit::needs_root!();
     for is_partial in [false, true] {
         let bench = Bench::new(is_partial, ": >input");
         bench.leave(":");
@@ -443,6 +458,7 @@ fn a_new_extended_attribute_of_an_original_is_kept() {
 
 #[test]
 fn hard_links_cannot_multiply_a_listing_without_limit() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "fallocate -l 64M a");
     for name in 0..4100 {
         let link = bench.original.join(name.to_string());
@@ -455,6 +471,7 @@ fn hard_links_cannot_multiply_a_listing_without_limit() {
 
 #[test]
 fn a_directory_keeps_its_copy_and_its_baseline_under_another_index() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, "echo 1 >file; mkdir ../first");
     bench.leave(":");
     sh(&bench.copy, "echo 2 >file");
@@ -466,6 +483,7 @@ fn a_directory_keeps_its_copy_and_its_baseline_under_another_index() {
 
 #[test]
 fn a_new_group_and_new_special_bits_of_an_original_are_kept() {
+    holon_simkit::needs_root!();
     for is_partial in [false, true] {
         let bench = Bench::new(is_partial, "mkdir -m 755 ours theirs; : >file; : >tool");
         bench.leave("chmod 4755 tool");
@@ -480,6 +498,7 @@ fn a_new_group_and_new_special_bits_of_an_original_are_kept() {
 
 #[test]
 fn a_carried_path_does_not_resolve_to_a_file_of_the_daemon() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "ln -s . link");
     let (user, held) = (bench.record().account, fs::File::open(&bench.original).expect("there"));
     assert!(canonical(&user, &link_to(&held)).is_err());
@@ -488,6 +507,7 @@ fn a_carried_path_does_not_resolve_to_a_file_of_the_daemon() {
 
 #[test]
 fn a_fetch_into_the_original_is_recognized() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "ln -s work ../link");
     let record = bench.record();
     let is_inside = |node, path: &str| {
@@ -499,6 +519,7 @@ fn a_fetch_into_the_original_is_recognized() {
 
 #[test]
 fn a_restart_keeps_what_the_lost_run_has_written() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, "echo old >out; : >other");
     bench.leave(":");
     lost::note_run(&bench.it, &bench.record()).expect("noted");
@@ -515,6 +536,7 @@ fn a_restart_keeps_what_the_lost_run_has_written() {
 
 #[test]
 fn the_original_stays_locked_until_the_write_back() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, ": >lock");
     bench.leave(":");
     let file = fs::File::open(bench.original.join("lock")).expect("there");
@@ -531,6 +553,7 @@ fn the_original_stays_locked_until_the_write_back() {
 
 #[test]
 fn a_recovery_does_not_trust_the_origin_in_a_journal() {
+    holon_simkit::needs_root!();
     use holon_filetree::{Attributes, Change, New, Options, Origin, Transaction};
     let bench = Bench::new(false, "touch one two");
     bench.leave(":");

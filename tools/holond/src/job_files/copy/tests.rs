@@ -61,6 +61,7 @@ fn copy(before: &'static str, between: &'static str) -> Result<u64, Blocked> {
 
 #[test]
 fn every_kind_of_file_keeps_its_number_and_attributes() {
+    holon_simkit::needs_root!();
     let before = "cd tmp; echo old >a; : >gone; rm gone; mkdir -p d/e; mv a d/e/a; ln d/e/a hard
                   ln -s /etc/shadow link; mkfifo fifo; chown -h 7:8 link d; chmod 4711 hard
                   echo x >\"$(printf 'b\\377')\"; truncate -s 1T sparse; echo end >>sparse; cd ..
@@ -71,6 +72,7 @@ fn every_kind_of_file_keeps_its_number_and_attributes() {
 
 #[test]
 fn the_second_pass_sends_only_what_has_changed() {
+    holon_simkit::needs_mounts!();
     let before = "cd tmp; for f in same changed shrunk punched gone; do
                   head -c 1M /dev/urandom >$f; done; mkdir d; touch -d @5 changed";
     let between = "cd tmp; printf XXXXXXXX | dd of=changed bs=1 seek=300000 conv=notrunc
@@ -83,6 +85,7 @@ fn the_second_pass_sends_only_what_has_changed() {
 
 #[test]
 fn a_file_may_change_its_length_within_a_page() {
+    holon_simkit::needs_mounts!();
     let before = "cd tmp; yes | head -c 10000 | tee grown >shrunk";
     let between = "cd tmp; echo >>grown; truncate -s 5000 shrunk";
     assert_eq!(copy(before, between).map_err(|it| it.error), Ok(10001 % 4096 + 5000 % 4096));
@@ -90,6 +93,7 @@ fn a_file_may_change_its_length_within_a_page() {
 
 #[test]
 fn a_file_that_the_first_pass_has_missed_needs_another_attempt() {
+    holon_simkit::needs_mounts!();
     let hidden = "echo x >.holon/scratch/hidden; echo y >tmp/later";
     let stays = copy(hidden, "mv .holon/scratch/hidden .holon/scratch/tmp/").expect_err("too late");
     assert_eq!(stays.cause, Cause::Change);

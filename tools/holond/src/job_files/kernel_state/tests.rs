@@ -77,6 +77,7 @@ fn invalid_or_oversized_state_is_refused() {
 
 #[test]
 fn an_export_has_only_what_its_user_can_read() {
+    holon_simkit::needs_root!();
     let nobody = account("nobody").expect("everywhere");
     assert!(check_readable(&mut Survey { state: state(), files: Vec::new() }, &nobody).is_err());
     let files = vec![file(Origin::Deleted { path: std::ffi::OsStr::new("/tmp/x").into() })];

@@ -69,6 +69,7 @@ fn a_checkpoint_cannot_redirect_the_directories_of_root() {
 
 #[test]
 fn only_missing_entries_become_stubs() -> Result<()> {
+    holon_simkit::needs_root!(Ok(()));
     let root = tempfile::tempdir()?;
     let top = below(root.path(), WRITABLE_ROOT);
     fs::create_dir_all(top.join("home/anna/sim"))?;
@@ -91,6 +92,7 @@ fn only_missing_entries_become_stubs() -> Result<()> {
 
 #[test]
 fn the_stubs_of_a_copy_and_their_directories_are_trapped() -> Result<()> {
+    holon_simkit::needs_root!(Ok(()));
     let copy = tempfile::tempdir()?;
     fs::create_dir_all(copy.path().join("a/whole"))?;
     stub::create(&File::open(copy.path().join("a"))?, "left".as_ref(), true)?;

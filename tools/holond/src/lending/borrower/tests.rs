@@ -186,6 +186,7 @@ fn a_lender_can_only_append_to_one_file() {
 
 #[test]
 fn unsafe_results_are_refused() {
+    holon_simkit::needs_root!();
     let (lender, file) = (Lender::new(), || Form::File(Content::default()));
     let (work, other) = (&lender.work, format!("{}-other", lender.work));
     for (why, expected) in [

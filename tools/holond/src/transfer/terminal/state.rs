@@ -171,7 +171,7 @@ fn read(slave: BorrowedFd<'_>) -> nix::Result<Option<Vec<u8>>> {
 mod tests {
     use super::*;
     use nix::pty::{openpty, OpenptyResult};
-    use nix::unistd::{write, Uid};
+    use nix::unistd::write;
 
     /// A terminal on which `keys` were typed, and a copy of it.
     fn pair(local_off: u32, keys: &[u8]) -> [OpenptyResult; 2] {
@@ -197,9 +197,7 @@ mod tests {
 
     #[test]
     fn unread_input_is_copied_and_kept() {
-        if !Uid::effective().is_root() {
-            return;
-        }
+        holon_simkit::needs_root!();
         // A quoted Ctrl-C and erase character, both kinds of end of file, and an incomplete line.
         let terminals = pair(0, b"one\rt\x16\x03\x16\x7fo\n\x04end\x04half");
         assert_eq!(tty::readable_len(terminals[1].master.as_fd()), Ok(0), "nothing is echoed");
@@ -216,9 +214,7 @@ mod tests {
 
     #[test]
     fn input_from_before_a_change_of_mode_gains_no_nul() {
-        if !Uid::effective().is_root() {
-            return;
-        }
+        holon_simkit::needs_root!();
         let set_canonical = |pty: &OpenptyResult, is_on: bool| {
             let mut settings = tty::settings(pty.slave.as_fd()).expect("settings");
             settings.local = settings.local & !libc::ICANON | if is_on { libc::ICANON } else { 0 };

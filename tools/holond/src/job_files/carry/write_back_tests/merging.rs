@@ -87,6 +87,7 @@ fn on_small_disk(script: &'static str, check: fn(&Bench)) {
 /// correctly, and only the first `fsync` tells that they are not on the disk.
 #[test]
 fn after_a_failed_sync_the_copy_stays_and_a_retry_writes_it_anew() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "mkdir ../pool");
     let top = bench.top.path();
     let _mounted = [bench.original.clone(), top.join("pool")].map(Mounted);
@@ -115,6 +116,7 @@ fn after_a_failed_sync_the_copy_stays_and_a_retry_writes_it_anew() {
 
 #[test]
 fn a_full_disk_leaves_the_old_version_and_no_backups() {
+    holon_simkit::needs_root!();
     on_small_disk("yes old | head -c 12M >model", |bench| {
         sh(&bench.copy, "yes new | head -c 12M >next; mv next model");
         let before = state(&bench.original);
@@ -129,6 +131,7 @@ fn a_full_disk_leaves_the_old_version_and_no_backups() {
 
 #[test]
 fn a_rename_needs_no_space_and_no_backup() {
+    holon_simkit::needs_root!();
     on_small_disk("mkdir old; yes | head -c 12M >old/data", |bench| {
         let inode = bench.inode("old/data");
         sh(&bench.copy, "mv old new");
@@ -140,6 +143,7 @@ fn a_rename_needs_no_space_and_no_backup() {
 
 #[test]
 fn a_return_that_is_given_up_leaves_no_trace() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, "echo old >model");
     bench.leave(":");
     sh(&bench.copy, "echo new >next; mv next model; echo 1 >secret; chmod 0 secret");
@@ -153,6 +157,7 @@ fn a_return_that_is_given_up_leaves_no_trace() {
 
 #[test]
 fn an_unreadable_file_of_a_failed_return_does_not_block_the_results() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, ":");
     bench.leave(":");
     sh(&bench.copy, "echo 1 >secret; chmod 0 secret");
@@ -163,6 +168,7 @@ fn an_unreadable_file_of_a_failed_return_does_not_block_the_results() {
 
 #[test]
 fn a_crash_after_the_commit_is_no_conflict() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 | tee counter gone");
     bench.leave(":");
     sh(&bench.copy, "echo 2 >counter; rm gone; echo 1 >new");
@@ -177,6 +183,7 @@ fn a_crash_after_the_commit_is_no_conflict() {
 
 #[test]
 fn equal_changes_are_a_conflict() {
+    holon_simkit::needs_root!();
     for (is_partial, change) in [(true, "echo 10 >counter"), (false, "mv task done")] {
         let bench = Bench::new(is_partial, "echo 0 | tee counter task");
         bench.leave(":");
@@ -190,6 +197,7 @@ fn equal_changes_are_a_conflict() {
 
 #[test]
 fn the_jobs_of_a_sweep_share_a_directory() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 | tee input log-b; touch -d 2020-01-01 . *");
     let next = JobRecord { job: JOB + 1, state: JobState::Running, ..bench.record() };
     bench.it.cluster.state().jobs.merge(next);
@@ -201,6 +209,7 @@ fn the_jobs_of_a_sweep_share_a_directory() {
 
 #[test]
 fn the_second_job_from_one_checkpoint_file_does_not_wait_for_the_first() {
+    holon_simkit::needs_root!();
     for (name, files) in [("second", "first:1 input:0 second:2"), ("first", "first:1 input:0")] {
         let bench = Bench::new(false, "echo 0 >input");
         let (it, reader) = (&bench.it, bench.checkpoint(|_| ()));
@@ -220,6 +229,7 @@ fn the_second_job_from_one_checkpoint_file_does_not_wait_for_the_first() {
 
 #[test]
 fn a_changed_input_is_a_conflict_until_the_user_asks() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, "echo old >src; touch -d 2020-01-01 src");
     bench.leave(":");
     sh(&bench.original, "echo new >src");
@@ -237,6 +247,7 @@ fn a_changed_input_is_a_conflict_until_the_user_asks() {
 
 #[test]
 fn a_read_through_the_mount_of_a_copy_is_noticed() {
+    holon_simkit::needs_root!();
     for (script, is_read) in [("cat src >out", true), ("ls -l >/dev/null; echo 1 >out", false)] {
         let bench = Bench::new(false, "echo old >src; touch -d 2020-01-01 src");
         bench.leave(":");
@@ -257,6 +268,7 @@ fn a_read_through_the_mount_of_a_copy_is_noticed() {
 
 #[test]
 fn a_followed_link_and_a_read_only_file_count_as_inputs() {
+    holon_simkit::needs_root!();
     for (name, is_read_only) in [("current", false), ("data", true)] {
         let bench = Bench::new(false, "echo 1 >data; ln -s data current");
         bench.leave(":");
@@ -272,6 +284,7 @@ fn a_followed_link_and_a_read_only_file_count_as_inputs() {
 
 #[test]
 fn a_conflict_can_be_resolved_and_removals_are_reported() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 >gone");
     bench.leave(":");
     sh(&bench.copy, "rm gone; echo job >note");
@@ -287,6 +300,7 @@ fn a_conflict_can_be_resolved_and_removals_are_reported() {
 
 #[test]
 fn the_copy_of_a_lost_run_waits_for_its_user() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, "echo 1 >rows");
     bench.leave(":");
     sh(&bench.copy, "echo 2 >>rows");
@@ -303,6 +317,7 @@ fn the_copy_of_a_lost_run_waits_for_its_user() {
 
 #[test]
 fn a_kill_does_not_release_the_copy_of_a_lost_run() {
+    holon_simkit::needs_root!();
     for state in [JobState::Fenced, JobState::Lost] {
         let bench = Bench::new(true, "echo 1 >rows");
         bench.leave(":");
@@ -319,6 +334,7 @@ fn a_kill_does_not_release_the_copy_of_a_lost_run() {
 
 #[test]
 fn a_file_that_the_job_has_unshared_is_replaced() {
+    holon_simkit::needs_root!();
     for command in ["cp", "cp -p"] {
         let bench = Bench::new(false, "echo 1 >data; cp -al ../work ../snap");
         bench.leave(":");
@@ -330,6 +346,7 @@ fn a_file_that_the_job_has_unshared_is_replaced() {
 
 #[test]
 fn a_rollback_does_not_take_a_reused_number_for_the_same_file() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo v1 >state");
     let reader = bench.checkpoint(|it| {
         // The file system may have given the number of v1 to v3.
@@ -342,6 +359,7 @@ fn a_rollback_does_not_take_a_reused_number_for_the_same_file() {
 
 #[test]
 fn a_rollback_undoes_only_what_the_job_has_written() {
+    holon_simkit::needs_root!();
     for is_partial in [false, true] {
         let bench = Bench::new(is_partial, "echo 1 | tee state thesis");
         let reader = bench.checkpoint(|it| it.is_partial = is_partial);
@@ -360,6 +378,7 @@ fn a_rollback_undoes_only_what_the_job_has_written() {
 
 #[test]
 fn a_rollback_removes_nothing_that_it_cannot_bring_back() {
+    holon_simkit::needs_root!();
     let files = "mkdir box; echo 1 | tee box/a state task; echo 2 >update";
     let mut bench = Bench::new(true, &format!("{files}; echo 3 >own"));
     let reader = bench.checkpoint(|it| {
@@ -376,6 +395,7 @@ fn a_rollback_removes_nothing_that_it_cannot_bring_back() {
 
 #[test]
 fn an_entry_with_a_doubtful_author_is_not_rolled_back() {
+    holon_simkit::needs_root!();
     for author in [Author::Both, Author::Unknown] {
         let bench = Bench::new(false, "echo 1 >state");
         let reader = bench.checkpoint(|_| ());
@@ -389,6 +409,7 @@ fn an_entry_with_a_doubtful_author_is_not_rolled_back() {
 
 #[test]
 fn without_a_record_only_what_the_restored_run_writes_is_replaced() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 | tee state thesis");
     // As release 0.2.0 has listed them.
     let reader = bench.checkpoint(|it| it.entries.iter_mut().for_each(|it| it.1.born = None));
@@ -404,6 +425,7 @@ fn without_a_record_only_what_the_restored_run_writes_is_replaced() {
 
 #[test]
 fn a_doubtful_entry_that_stays_is_named() {
+    holon_simkit::needs_root!();
     for script in ["echo 3 >latest.new; mv latest.new latest", ":"] {
         let bench = Bench::new(false, "echo 1 | tee latest gone");
         let reader = bench.checkpoint(|_| ());
@@ -421,6 +443,7 @@ fn a_doubtful_entry_that_stays_is_named() {
 
 #[test]
 fn a_file_that_is_written_while_the_home_is_cut_off_stays_or_conflicts() {
+    holon_simkit::needs_root!();
     for (is_recorded, is_both) in [(true, false), (true, true), (false, false), (false, true)] {
         let bench = Bench::new(false, ":");
         let reader = bench.checkpoint(|_| ());
@@ -438,6 +461,7 @@ fn a_file_that_is_written_while_the_home_is_cut_off_stays_or_conflicts() {
 
 #[test]
 fn the_last_moment_before_a_crash_does_not_block_the_results() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "mkdir parts text; echo 1 | tee state thesis");
     let reader = bench.checkpoint(|_| ());
     let last = "mkdir mine; echo 2 | tee state draft mine/new parts/1 thesis text/new notes";
@@ -452,6 +476,7 @@ fn the_last_moment_before_a_crash_does_not_block_the_results() {
 
 #[test]
 fn a_checkpoint_from_before_the_departure_is_the_ancestor() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(true, "echo 1 | tee state thesis");
     let reader = bench.checkpoint(|it| it.is_partial = true);
     bench.it.cluster.change_job(JOB, |it| it.checkpoints.last = Some(first_checkpoint()));
@@ -463,6 +488,7 @@ fn a_checkpoint_from_before_the_departure_is_the_ancestor() {
 
 #[test]
 fn a_conflict_in_a_return_gives_a_portable_job_a_copy() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, ":");
     bench.leave(":");
     let (record, away) = (bench.record(), bench.copy.with_extension("away"));
@@ -482,6 +508,7 @@ fn a_conflict_in_a_return_gives_a_portable_job_a_copy() {
 
 #[test]
 fn the_results_of_release_0_2_0_are_delivered() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 | tee grown gone kept; ln grown ..");
     bench.leave(":");
     bench.downgrade(false, &[]);
@@ -493,6 +520,7 @@ fn the_results_of_release_0_2_0_are_delivered() {
 
 #[test]
 fn a_file_whose_sync_has_failed_is_written_anew() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 >result");
     bench.leave(":");
     bench.downgrade(false, &["result"]);
@@ -504,6 +532,7 @@ fn a_file_whose_sync_has_failed_is_written_anew() {
 
 #[test]
 fn an_assumed_baseline_removes_no_later_file() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 >state");
     bench.leave(":");
     sh(&bench.original, "echo 2 | tee state notes; touch -d 2020-01-01 state");
@@ -515,6 +544,7 @@ fn an_assumed_baseline_removes_no_later_file() {
 
 #[test]
 fn the_staged_files_of_a_dead_daemon_are_deleted() {
+    holon_simkit::needs_root!();
     let bench = Bench::new(false, ":");
     let user = bench.record().account;
     let store = kept_store(&bench.it.node, &user).expect("opened");

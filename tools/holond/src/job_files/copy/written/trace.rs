@@ -346,6 +346,11 @@ fn between(folios: &BTreeSet<u64>, pages: u64) -> Vec<Range<u64>> {
 mod tests {
     use super::*;
 
+    fn tracer() -> Result<Tracer> {
+        let skip = holon_simkit::privileges::skip;
+        Tracer::new().inspect_err(|error| skip(&format!("it needs root and tracefs ({error})")))
+    }
+
     #[test]
     fn only_known_events_are_understood() {
         assert_eq!(parse("writeback_dirty_folio: bdi 254:0: ino=12 index=3"), Some((12, Some(3))));
@@ -358,8 +363,7 @@ mod tests {
 
     #[test]
     fn an_instance_is_removed_with_its_tracer_and_not_before() -> Result<()> {
-        // Only root can trace.
-        let Ok(tracer) = Tracer::new() else { return Ok(()) };
+        let Ok(tracer) = tracer() else { return Ok(()) };
         let tracefs = Tracefs::open()?;
         let path = tracefs.path("instances").join(&tracer.instance.name);
         assert_eq!(fs::remove_dir(&path).map_err(|it| it.kind()), Err(ErrorKind::ResourceBusy));
@@ -370,7 +374,7 @@ mod tests {
 
     #[test]
     fn a_disabled_event_is_noticed() -> Result<()> {
-        let Ok(mut tracer) = Tracer::new() else { return Ok(()) };
+        let Ok(mut tracer) = tracer() else { return Ok(()) };
         tracer.read()?;
         tracer.instance.set(&format!("events/{DIRTIED}/enable"), "0")?;
         assert!(tracer.read().is_err());

@@ -32,6 +32,7 @@ fn reboot(store: &mut Store) {
 
 #[test]
 fn a_users_files_survive_reboots() {
+    holon_simkit::needs_root!();
     let (_dir, mut store) = saved();
     let list = "find . -mindepth 1 -printf '%p %n %y %m %U %G %T@ %l\\n' | sort; cat ./-b";
     let file = store.tops[0].join("work/a");
@@ -52,6 +53,7 @@ fn a_users_files_survive_reboots() {
 
 #[test]
 fn a_name_that_is_taken_is_reported_and_not_overwritten() {
+    holon_simkit::needs_root!();
     let (_dir, mut store) = saved();
     reboot(&mut store);
     sh(&store, "echo other >./-b");
@@ -63,6 +65,7 @@ fn a_name_that_is_taken_is_reported_and_not_overwritten() {
 
 #[test]
 fn a_file_of_another_owner_does_not_spoil_the_archive() {
+    holon_simkit::needs_root!();
     let (_dir, mut store) = saved();
     sh(&store, "touch work/of-root");
     store.save().expect("saved");
@@ -78,6 +81,7 @@ fn a_file_of_another_owner_does_not_spoil_the_archive() {
 
 #[test]
 fn a_file_that_would_be_lost_is_refused_in_advance() {
+    holon_simkit::needs_root!();
     let (_dir, store) = saved();
     sh(&store, "mkdir -m 1777 shared; chown 1 shared; cp -p work/a shared");
     assert!(store.check(false).is_err());
@@ -107,6 +111,7 @@ fn saved_below_root() -> (tempfile::TempDir, Store) {
 
 #[test]
 fn files_in_directories_of_root_survive_with_those_directories() {
+    holon_simkit::needs_root!();
     let (_dir, mut store) = saved_below_root();
     let list = "find . -mindepth 1 -printf '%p %y %m %U %G\\n' | sort; cat user/own/d team/d a/b/d";
     let file = store.tops[0].join("team/d");
@@ -123,6 +128,7 @@ fn files_in_directories_of_root_survive_with_those_directories() {
 
 #[test]
 fn nothing_is_restored_through_a_link_or_into_another_users_directory() {
+    holon_simkit::needs_root!();
     let (_dir, mut store) = saved_below_root();
     reboot(&mut store);
     sh(&store, "mkdir other a; ln -s other team; chown 1 a");
@@ -134,6 +140,7 @@ fn nothing_is_restored_through_a_link_or_into_another_users_directory() {
 
 #[test]
 fn a_file_in_a_directory_of_root_does_not_come_back_as_a_link() {
+    holon_simkit::needs_root!();
     let (_dir, mut store) = saved_below_root();
     sh(&store, "ln -sf x a/b/d; chown -h nobody: a/b/d; tar -cf ../store/tmp.tar a/b/d");
     reboot(&mut store);
@@ -143,6 +150,7 @@ fn a_file_in_a_directory_of_root_does_not_come_back_as_a_link() {
 
 #[test]
 fn a_link_in_a_directory_of_root_does_not_get_another_target() {
+    holon_simkit::needs_root!();
     let (_dir, mut store) = saved();
     sh(&store, "mkdir d; cp -a link d/same; cp -a link d/other");
     store.save().expect("saved");
@@ -154,6 +162,7 @@ fn a_link_in_a_directory_of_root_does_not_get_another_target() {
 
 #[test]
 fn a_path_that_is_too_long_for_tar_is_refused() {
+    holon_simkit::needs_root!();
     let (_dir, store) = saved();
     let path = format!("/{}", "n".repeat(255)).repeat(20);
     sh(&store, &format!("mkdir -p deep{path}; chown -R nobody: deep"));
@@ -162,6 +171,7 @@ fn a_path_that_is_too_long_for_tar_is_refused() {
 
 #[test]
 fn a_check_does_not_wait_for_a_save() {
+    holon_simkit::needs_root!();
     let (_dir, store) = saved();
     let _saving = store.lock().expect("locked");
     store.check(false).expect("checked");
@@ -169,6 +179,7 @@ fn a_check_does_not_wait_for_a_save() {
 
 #[test]
 fn a_refusal_names_a_file_at_any_depth() {
+    holon_simkit::needs_root!();
     let (_dir, store) = saved();
     sh(&store, "mkdir -p x/y/z; cp -p work/a x/y/z; chown 1 x; chmod 711 x");
     assert!(refusal(&store).contains("x/y/z/a"));
@@ -180,6 +191,7 @@ fn a_refusal_names_a_file_at_any_depth() {
 
 #[test]
 fn one_save_covers_all_jobs_that_had_left_before_it() {
+    holon_simkit::needs_root!();
     let (_dir, mut store) = saved();
     let is_written = |store: &Store, left| {
         let archive = || Identity::at(&store.archive(&store.tops[0]));
@@ -205,6 +217,7 @@ fn there_has_to_be_room_for_the_next_save_too() {
 
 #[test]
 fn a_failed_save_leaves_only_the_previous_one() {
+    holon_simkit::needs_root!();
     let (_dir, mut store) = saved();
     let before = sh(&store, "echo new >work/a; ls ../store");
     // `setpriv` rejects this group, and so the archive is created but not written.
@@ -219,6 +232,7 @@ fn a_failed_save_leaves_only_the_previous_one() {
 
 #[test]
 fn a_store_in_the_format_of_0_1_0_is_restored() {
+    holon_simkit::needs_root!();
     const INDEX_0_1_0: &str = r#"{"account":{"uid":65534,"gid":65534,"groups":[65534],
         "name":"nobody","home":"/","shell":"/bin/sh"},"boot":"old 1 2","pending":[],
         "files":[["TOP",[1,1]],["TOP/work",[2,2]],["TOP/work/a",[3,3]]],
