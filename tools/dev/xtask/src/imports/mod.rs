@@ -16,8 +16,8 @@ const ORDER: &str = "tools/dev/xtask/src/imports/order.rs";
 /// The rules for the imports within one crate.
 struct Rules<'a> {
     root: &'a str,
-    /// Folders and their modules. Each module may use only those after it.
-    layers: &'a [(&'a str, &'a [&'a str])],
+    /// Folders and their modules, separated by spaces. Each module may use only those after it.
+    layers: &'a [(&'a str, &'a str)],
     /// The imports that may point up.
     exceptions: &'a [(&'a str, &'a str)],
     /// Whether a cycle must stay in one folder. It cannot where subfolders use their parent's state.
@@ -57,7 +57,7 @@ fn check_against<'a>(files: &'a [File], rules: &Rules<'a>) -> Vec<Offence> {
     for (folder, order) in layers {
         let rank = |name: &str| {
             let layer = name.strip_prefix(folder)?.split('/').next()?;
-            order.iter().position(|it| *it == layer)
+            order.split(' ').position(|it| it == layer)
         };
         for name in graph.files.keys().filter(|it| it.starts_with(folder) && rank(it).is_none()) {
             push(ORDER, format!("{name} belongs to no layer: add one"));

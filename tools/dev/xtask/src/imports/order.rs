@@ -17,44 +17,12 @@ pub(super) const CRATES: &[Rules<'_>] = &[
     },
 ];
 
-const MODULE: &[(&str, &[&str])] = &[
-    (
-        "",
-        &[
-            "lifecycle",
-            "subsystems",
-            "control",
-            "proc",
-            "fs",
-            "remote_fd",
-            "rswap",
-            "postcopy",
-            "pager",
-            "job",
-            "net",
-            "base",
-        ],
-    ),
+const MODULE: &[(&str, &str)] = &[
+    ("", "lifecycle subsystems control proc fs remote_fd rswap postcopy pager job net base"),
     (
         "proc/",
-        &[
-            "subsystem",
-            "file_hooks",
-            "ioctl",
-            "driver",
-            "exec",
-            "terminal",
-            "guard",
-            "migrate",
-            "placement",
-            "dump",
-            "restore",
-            "inspect",
-            "surrogate",
-            "object",
-            "runtime",
-            "types",
-        ],
+        "subsystem file_hooks ioctl driver exec terminal guard migrate placement dump restore \
+         inspect surrogate object runtime types",
     ),
 ];
 
@@ -64,7 +32,41 @@ const MODULE_EXCEPTIONS: &[(&str, &str)] = &[
     ("base/subsystem", "subsystems"),
 ];
 
-const DAEMON: &[(&str, &[&str])] = &[];
+const DAEMON: &[(&str, &str)] = &[
+    (
+        "",
+        "daemon server join metrics lifecycle balance drain lending home_move checkpoint \
+         transfer job_files service migrate attach swap trace job volume cluster rpc node init \
+         restore_helper kernel wireguard config host",
+    ),
+    (
+        "drain/",
+        "operation evacuate procedure force results run loans homes plan attempts observer \
+         quorum",
+    ),
+    ("lending/", "lender borrower"),
+    ("lending/lender/", "serve hosted tenant"),
+    ("lending/borrower/", "requests steps depart close state incoming"),
+    ("home_move/", "handlers returns source check pacing settle target requests handover"),
+    ("home_move/handover/", "source target"),
+    ("checkpoint/", "export replicas save restore sections"),
+    ("checkpoint/replicas/", "requests resume keeper seed commit state copies share disk"),
+    ("checkpoint/save/", "baseline memory appended room"),
+    ("checkpoint/restore/", "draft saved processes limits rights"),
+    ("transfer/", "ports turns arrival gather terminal check"),
+    (
+        "job_files/",
+        "carry kernel_state disk_node libraries software ordinary stubs arriving etc copy digest \
+         candidate links blocked",
+    ),
+    ("service/", "commands notify health volumes control change trial runs settings admission"),
+    ("service/notify/", "findings delivery hook"),
+    (
+        "cluster/",
+        "upkeep handlers peers failover condition agreement state nodes service membership table \
+         requests calls listener record",
+    ),
+];
 
 const DAEMON_EXCEPTIONS: &[(&str, &str)] = &[
     // The configuration contains WireGuard's key and network types.
@@ -72,4 +74,19 @@ const DAEMON_EXCEPTIONS: &[(&str, &str)] = &[
     ("config/parse", "wireguard"),
     // `holond check` asks whether the module is loaded.
     ("config/check", "kernel/module"),
+    // These two types hold what the layers above have found or received.
+    ("job_files/arriving", "job_files/kernel_state/transfer"),
+    ("job_files/arriving", "job_files/stubs"),
+    ("job_files/candidate", "job_files/ordinary/plan"),
+    // One lock covers the cluster's state, and these modules have queries on it.
+    ("cluster/nodes/guests", "cluster/state"),
+    ("cluster/nodes/vitals", "cluster/state"),
+    ("cluster/record/checkpoints", "cluster/state"),
+    ("cluster/service/order", "cluster/state"),
+    // A prerequisite counts only if its home works.
+    ("cluster/service/order", "cluster/nodes/vitals"),
+    // A record contains the settings of its service.
+    ("cluster/record", "cluster/service"),
+    // A doubtful record leads to a question to its home.
+    ("cluster/table/merge", "cluster/failover/reconcile"),
 ];

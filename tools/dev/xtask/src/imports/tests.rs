@@ -3,7 +3,7 @@ use super::*;
 fn offences(sources: &[(&str, &str)], exceptions: &[(&str, &str)]) -> Vec<String> {
     let file = |(name, text): &(&str, &str)| File::new(&format!("src/{name}.rs"), text);
     let files: Vec<_> = sources.iter().map(file).collect();
-    let layers: &[(&str, &[&str])] = &[("", &["high", "low"])];
+    let layers = &[("", "high low")];
     let rules = Rules { root: "src/", layers, exceptions, confines_cycles: true };
     let found = check_against(&files, &rules);
     found.into_iter().map(|offence| offence.what).collect()
