@@ -1,8 +1,8 @@
 //! `clusterctl drain`, `cordon` and `uncordon`. A drain runs on the drained node; this only starts,
 //! watches and cancels it.
 
+use super::dispatch::{root_only, send};
 use super::events::is_closed;
-use super::server::{root_only, send};
 use super::Api;
 use crate::drain::announce_cordon;
 use crate::drain::operation::{CancelDrain, PredictDrain, StartDrain, WatchDrain};

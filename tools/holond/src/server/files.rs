@@ -237,7 +237,7 @@ impl Client<'_> {
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     let line = format!("waiting for {name} to finish");
-                    super::server::send(self.connection, &Reply::Progress { line })?;
+                    super::dispatch::send(self.connection, &Reply::Progress { line })?;
                 }
             }
         };

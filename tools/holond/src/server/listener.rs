@@ -1,6 +1,6 @@
 //! Creates the socket and accepts clients.
 
-use super::{server, Api};
+use super::{dispatch, Api};
 use crate::host::caller::{Caller, Clients};
 use crate::host::tasks;
 use anyhow::{Context, Result};
@@ -56,7 +56,7 @@ fn admit(api: &Arc<Api>, clients: &Arc<Clients>, socket: UnixStream) {
     let Some(seat) = clients.admit(caller.uid) else { return };
     let api = api.clone();
     tasks::spawn(move || {
-        server::serve(&api, socket, caller);
+        dispatch::serve(&api, socket, caller);
         drop(seat);
     });
 }

@@ -1,6 +1,6 @@
 //! The daemon's part of `clusterctl init`, `join`, `token`, `node remove` and `upgrade`.
 
-use super::server::{root_only, send};
+use super::dispatch::{root_only, send};
 use super::{drain, Api};
 use crate::cluster::agreement;
 use crate::host::caller::Caller;

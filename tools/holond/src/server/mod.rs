@@ -2,6 +2,7 @@
 
 mod balance;
 mod checkpoint;
+pub(crate) mod dispatch;
 mod drain;
 pub(crate) mod events;
 mod fetch;
@@ -14,7 +15,6 @@ mod loan;
 mod members;
 mod migrate;
 mod progress;
-pub(crate) mod server;
 mod services;
 pub(crate) mod status;
 
