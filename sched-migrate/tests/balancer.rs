@@ -1,4 +1,5 @@
-//! The balancer's handling of single inputs. Its behaviour in a cluster is tested in `tools/dev/sim`.
+//! The balancer's handling of single inputs. Its behaviour in a cluster is tested in
+//! `tools/dev/sim`.
 
 use holon_simkit::Rng;
 use netproto::time::{Duration, Instant};

@@ -62,10 +62,8 @@ pub(crate) fn execute(args: &Args) -> Result<u8, ApiError> {
             done(args, client::ask(args, &Request::Pin { process, pinned })?)?;
         }
         Command::Cordon { node, reason } => {
-            done(
-                args,
-                client::ask(args, &Request::Cordon { node: node.clone(), reason: reason.clone() })?,
-            )?;
+            let request = Request::Cordon { node: node.clone(), reason: reason.clone() };
+            done(args, client::ask(args, &request)?)?;
         }
         Command::Uncordon { node } => {
             done(args, client::ask(args, &Request::Undrain { node: node.clone() })?)?;

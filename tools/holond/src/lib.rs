@@ -4,8 +4,8 @@
 //! `clusterctl` on a Unix socket, and exchanges RPCs with the other daemons over the module's
 //! transport. The mechanisms (migration, remote memory and holonfs) are in the module.
 //!
-//! Each module below may use only those after it, which `cargo xtask check` verifies. A module with state
-//! keeps it in a handle, and its functions take that handle or one from further down.
+//! Each module below may use only those after it, which `cargo xtask check` verifies. A module with
+//! state keeps it in a handle, and its functions take that handle or one from further down.
 //!
 //! | module | handle | subject |
 //! |---|---|---|

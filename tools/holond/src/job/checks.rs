@@ -1,5 +1,5 @@
-//! Tracks the commands with which the daemon checks a job's health, so that a move can keep them out
-//! of the job.
+//! Tracks the commands with which the daemon checks a job's health, so that a move can keep them
+//! out of the job.
 
 use super::Jobs;
 use parking_lot::{Condvar, Mutex};

@@ -14,8 +14,10 @@ use crate::lifecycle::shutdown;
 use crate::migrate::locate;
 use crate::migrate::requests::Explain;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
+use crate::service::commands;
 use crate::{swap, trace, volume};
 use holon_api::frame::Connection;
+use holon_api::request::RunSpec;
 use holon_api::request::{Reply, Request, REQUEST_LEN_MAX};
 use holon_api::rows::{List, FILES_LEFT_BEHIND};
 use holon_api::trace::TraceSpec;
@@ -87,14 +89,7 @@ fn answer(
         Request::Events { follow } => {
             return events::serve(&api.cluster, connection, caller, follow)
         }
-        Request::Run(mut spec) => {
-            let account = run::account_of(&api.jobs, connection, caller, &mut spec)?;
-            if spec.service.is_some() {
-                let user = (caller.uid, account);
-                return crate::service::commands::serve(&api.jobs, connection, *spec, user);
-            }
-            return run::serve(&api.jobs, connection, *spec, (caller, account), fds);
-        }
+        Request::Run(spec) => return start(api, connection, caller, *spec, fds),
         Request::Attach(back) => return reattach::serve(&api.jobs, connection, caller, back, fds),
         Request::Migrate { process, to } => {
             own_job(api, caller, process.job, &format!("cannot move {process}"))?;
@@ -142,6 +137,20 @@ fn answer(
         Request::Version => version(api),
     };
     send(connection, &hidepid::filtered(&api.cluster, caller, connection.socket(), reply))
+}
+
+fn start(
+    api: &Api,
+    connection: &Arc<Connection>,
+    caller: Caller,
+    mut spec: RunSpec,
+    fds: Vec<OwnedFd>,
+) -> Result<(), ApiError> {
+    let account = run::account_of(&api.jobs, connection, caller, &mut spec)?;
+    match spec.service {
+        Some(_) => commands::serve(&api.jobs, connection, spec, (caller.uid, account)),
+        None => run::serve(&api.jobs, connection, spec, (caller, account), fds),
+    }
 }
 
 fn pause_balancing(api: &Api, caller: Caller, paused: bool) -> Result<Reply, ApiError> {

@@ -1,5 +1,5 @@
-//! The steps that the move of a home shares with the saving and restoring of a checkpoint: it checks
-//! a job, gathers its processes, and takes its terminal and its ports along.
+//! The steps that the move of a home shares with the saving and restoring of a checkpoint: it
+//! checks a job, gathers its processes, and takes its terminal and its ports along.
 
 pub(crate) mod arrival;
 pub(crate) mod check;

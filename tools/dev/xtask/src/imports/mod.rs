@@ -20,7 +20,8 @@ struct Rules<'a> {
     layers: &'a [(&'a str, &'a str)],
     /// The imports that may point up.
     exceptions: &'a [(&'a str, &'a str)],
-    /// Whether a cycle must stay in one folder. It cannot where subfolders use their parent's state.
+    /// Whether a cycle must stay in one folder. It cannot where subfolders use their parent's
+    /// state.
     confines_cycles: bool,
 }
 

@@ -2,7 +2,8 @@
 //!
 //! The module renews the lease on its own, so such a node never looks down. While the cluster has
 //! services, each daemon therefore watches its own progress and polls their homes. Safety does not
-//! depend on these times, because an [eviction](crate::cluster::failover::lease::eviction) is confirmed.
+//! depend on these times, because an [eviction](crate::cluster::failover::lease::eviction) is
+//! confirmed.
 
 use super::load::{self, GetLoad, NodeInfo};
 use crate::cluster::record::{JobRecord, JobState};

@@ -1,9 +1,9 @@
 //! What happens to jobs when a node fails or this node loses the quorum.
 //!
 //! When a home fails, the processes of its jobs on this node are killed at once, and
-//! [`crate::cluster::failover::takeover`] decides later whether to restart them. A node that is cut off from
-//! a possible majority fences its own restartable jobs ([`fence_own`]) before that majority can
-//! restart them.
+//! [`crate::cluster::failover::takeover`] decides later whether to restart them. A node that is cut
+//!   off from a possible majority fences its own restartable jobs ([`fence_own`]) before that
+//!   majority can restart them.
 
 use super::{end, start};
 use crate::cluster::condition;
