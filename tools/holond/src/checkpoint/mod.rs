@@ -1,5 +1,5 @@
-//! Saves a job to a file, and restores it from one. A checkpoint is a relocation whose target is a
-//! file; `docs/internals/checkpoints.md` describes that file.
+//! Saves a job to a file, and restores it from one. A checkpoint is a move of the home whose target
+//! is a file; `docs/internals/checkpoints.md` describes that file.
 
 pub(crate) mod export;
 pub(crate) mod replicas;

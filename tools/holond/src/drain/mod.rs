@@ -1,5 +1,5 @@
-//! Drains this node: cordons it, moves its portable jobs and its processes away, waits until its
-//! memory has been fetched, and reports whether it is safe to power off.
+//! Drains this node: cordons it, moves its jobs' homes and its processes away, waits until
+//! its memory has been fetched, and reports whether it is safe to power off.
 
 mod attempts;
 pub(crate) mod evacuate;

@@ -1,9 +1,9 @@
 //! Moves the home of a job. `docs/internals/homes.md` explains the protocol.
 //!
 //! The old home coordinates ([`source`]). It has the new one create the job's namespaces
-//! ([`target`]), sends the job's files ([`copy`]), and migrates all of its processes. The old
-//! home's module alone knows whether that migration has committed, and [`settle`] acts on its
-//! answer, even after a restart of either daemon.
+//! ([`target`]), sends the job's files ([`crate::job_files`]), and migrates all of its processes.
+//! The old home's module alone knows whether that migration has committed, and [`settle`] acts on
+//! its answer, even after a restart of either daemon.
 
 mod check;
 mod handlers;

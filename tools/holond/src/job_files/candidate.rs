@@ -26,11 +26,11 @@ pub(crate) struct Candidate {
     pub(crate) plan: Option<Plan>,
     /// The result of [`Self::links`], once it is frozen for the last time.
     pub(crate) frozen_links: OnceLock<Vec<PathBuf>>,
-    /// The result of [`ports::used_elsewhere`], if its home is to move.
+    /// The result of [`crate::transfer::ports::used_elsewhere`], if its home is to move.
     pub(crate) remote_sockets: HashSet<u64>,
-    /// The result of [`writers::written_elsewhere`], if it has a plan.
+    /// The result of [`super::ordinary::writers::written_elsewhere`], if it has a plan.
     pub(crate) written_elsewhere: Vec<PathBuf>,
-    /// The result of [`writers::written_by`], likewise.
+    /// The result of [`super::ordinary::writers::written_by`], likewise.
     pub(crate) written: Vec<PathBuf>,
 }
 

@@ -1,6 +1,6 @@
 //! Policy and reporting for remote memory.
 //!
-//! The module lends, evicts and fetches pages by itself. The daemon writes the configuration to its
+//! The module holds, evicts and fetches pages by itself. The daemon writes the configuration to its
 //! sysctls, feeds it memory pressure ([`pressure`]), applies the verdict that a node is dead
 //! ([`loss`]), and reports usage ([`rows`]) and the effect of a node failure ([`blast`]).
 
