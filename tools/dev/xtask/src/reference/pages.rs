@@ -61,7 +61,8 @@ report one of these names.
 ";
 
 const NODES_TOML: &str = "\
-`/etc/holon/nodes.toml` must be the same on every node. `holond check` validates it. The
+`/etc/holon/nodes.toml` must have the same settings on every node. After `clusterctl init` or
+`join`, it has only its own `[[node]]`. `holond check` validates it. The
 [administration guide](../guide/admin.md#change-nodestoml) explains how to apply a change.
 ";
 
