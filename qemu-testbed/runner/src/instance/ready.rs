@@ -105,7 +105,7 @@ fn with_retries(
 }
 
 /// Runs `work` for every node in parallel, each with its own connection to the supervisor.
-pub(super) fn on_all(
+pub(crate) fn on_all(
     instance: &Instance,
     work: impl Fn(&mut Instance, usize) -> Result<()> + Sync,
 ) -> Result<()> {

@@ -20,9 +20,7 @@ pub(crate) fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
         cluster.sh(node, UNLOAD)?;
         cluster.sh(node, prepare)?;
     }
-    for node in 1..=cluster.len() {
-        template::install(&cluster.instance().ssh(node)?, &packages)?;
-    }
+    ready::on_all(cluster.instance(), |own, node| template::install(&own.ssh(node)?, &packages))?;
     ready::start_daemons(cluster.instance())?;
     let version = cluster.json(1, "node list")?["items"][0]["version"].clone();
     ensure!(version == "9", "the old module has version {version}");
