@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const PROC: &str = "/proc/drbd";
 
@@ -40,6 +41,9 @@ pub(super) struct Status {
     /// Its own copy is amid a resynchronization, and thus not the image of any instant.
     #[serde(default)]
     pub(super) is_torn: bool,
+    /// It has let go of its disk. One that has only failed is still open.
+    #[serde(default)]
+    is_detached: bool,
 }
 
 impl Status {
@@ -65,6 +69,7 @@ impl Status {
             // The letter of the protocol comes first, unless the resource stands alone.
             is_suspended: words.find(|word| word.len() > 1)?.starts_with('s'),
             is_torn: own == "Inconsistent",
+            is_detached: own == "Diskless",
             own: data(own),
             peer: data(peer),
             unsynced_kib: words.find_map(|word| word.strip_prefix("oos:"))?.parse().ok()?,
@@ -158,6 +163,12 @@ impl<'a> Resource<'a> {
         ensure!(self.is(|it| it.is_standalone), "it is still connecting");
         log::info!("volume {}: resuming on one copy", self.named.name);
         netlink::resume(self.mirror.number)
+    }
+
+    /// Ends the suspended writes, because another node has taken the volume.
+    pub(super) fn abandon(&self, patience: Duration) -> Result<()> {
+        self.disconnect()?;
+        detach_and_resume(|words| self.setup(words), || self.status(), patience)
     }
 
     pub(super) fn demote(&self) -> Result<()> {
@@ -302,6 +313,22 @@ resource {label} {{
     }
 }
 
+/// A forced detach only marks the disk as failed, and DRBD's worker lets go of it later. Resuming
+/// before that starts a new generation of data in the disk's metadata, which the new owner then
+/// rejects as a split brain. Requests that wait for the activity log keep the disk open until they
+/// are resumed, so the wait needs a limit.
+fn detach_and_resume(
+    setup: impl Fn(&[&str]) -> Result<()>,
+    status: impl Fn() -> Option<Status>,
+    patience: Duration,
+) -> Result<()> {
+    setup(&["detach", "--force"])?;
+    if !device::wait(patience, || status().is_none_or(|it| it.is_detached)) {
+        log::warn!("DRBD still uses a detached disk; if it stays behind, see `volume replace`");
+    }
+    setup(&["resume-io"])
+}
+
 /// The files of the resources that this node has started.
 pub(super) fn started() -> Vec<PathBuf> {
     let files = fs::read_dir(RUN_DIR).into_iter().flatten().flatten().map(|it| it.path());
@@ -332,6 +359,7 @@ pub(crate) fn shut_down() {
 pub(super) mod tests {
     use super::*;
     use holon_cluster_state::volumes::Volume;
+    use std::cell::Cell;
 
     fn ext4(uuid: &str) -> FileSystem {
         FileSystem { kind: "ext4".into(), uuid: uuid.into() }
@@ -391,6 +419,29 @@ pub(super) mod tests {
         assert!(cut.is_suspended && cut.is_standalone && cut.is_primary && !cut.is_in_sync());
         assert!(whole.is_in_sync() && whole.peer_is_primary && !whole.is_suspended);
         assert_eq!(cut.unsynced_kib, 8);
+    }
+
+    #[test]
+    fn an_abandoned_copy_resumes_only_without_its_disk_or_after_the_limit() {
+        for (patience, expected) in
+            [(Duration::from_secs(60), "Diskless"), (Duration::ZERO, "Failed")]
+        {
+            let (polls, resumed) = (Cell::new(0), Cell::new(None));
+            let disk = || if polls.get() < 3 { "Failed" } else { "Diskless" };
+            let setup = |words: &[&str]| {
+                resumed.set((words == ["resume-io"]).then(disk));
+                Ok(())
+            };
+            let status = || {
+                polls.set(polls.get() + 1);
+                let disk = disk();
+                let line =
+                    format!("0: cs:StandAlone ro:Primary/Unknown ds:{disk}/DUnknown s- oos:0");
+                Some(Status::parse(&line, 0).expect("valid"))
+            };
+            detach_and_resume(setup, status, patience).expect("no command fails");
+            assert_eq!(resumed.get(), Some(expected));
+        }
     }
 
     #[test]

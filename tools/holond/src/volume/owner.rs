@@ -232,9 +232,7 @@ pub(super) fn evict(cluster: &Cluster, named: &Named, instance: Instance) -> Res
     }
     let resource = Resource::of(&cluster.node.config, named);
     let Some(resource) = resource.filter(|it| it.is(|it| it.is_suspended)) else { return Ok(()) };
-    resource.disconnect()?;
-    resource.setup(&["detach", "--force"])?;
-    resource.setup(&["resume-io"])
+    resource.abandon(cluster.node.time(UNMOUNT_TIME))
 }
 
 /// Waits until this node has no mount of the volume, and releases it. The caller has its turn.
