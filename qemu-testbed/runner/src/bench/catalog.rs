@@ -8,7 +8,7 @@ use super::{
     arrival, balance, build, checkpoint, connections, drain, failover, files, idle, migrate,
     options, paging, tandem, transport, via,
 };
-use crate::instance::control::Encryption;
+use crate::instance::control::{Balance, Encryption};
 use crate::support::cluster::Cluster;
 
 /// A benchmark's name, and what runs it. What it can't measure it reports as missing; an error is
@@ -50,12 +50,14 @@ const PACKAGED: &[Bench] = &[
     ("balance-default-pool-short", |cluster, report| {
         defaults::pool(cluster, report, (24, 1.0), 0.75)
     }),
+    ("balance-default-batch", defaults::batch),
     ("balance-default-make", defaults::make),
     ("balance-default-node", defaults::node),
     ("balance-default-java", defaults::java),
     ("balance-default-asyncio", defaults::asyncio),
     ("balance-default-configure", defaults::configure),
     ("balance-default-redis", defaults::redis),
+    ("idle-calls", idle::calls),
 ];
 
 const OF_THREE: &[Bench] = &[
@@ -130,6 +132,16 @@ pub(super) struct Group {
 /// Whether its guests are pinned. The failover benchmarks replace theirs while they run.
 pub(super) fn is_pinned(name: &str) -> bool {
     FAILOVER.iter().chain(SIDES).all(|(other, _)| *other != name)
+}
+
+/// Builds run with the packaged configuration. Most others measure a mechanism, which the balancer
+/// would disturb.
+pub(super) fn balance(name: &str) -> Balance {
+    let packaged = [PACKAGED, BUILDS, FIRST_BUILD, BUILD_PEERS].concat();
+    match packaged.iter().any(|(other, _)| *other == name) {
+        true => Balance::All,
+        false => Balance::Asked,
+    }
 }
 
 pub(super) fn default_rounds(name: &str, link: Encryption) -> u8 {

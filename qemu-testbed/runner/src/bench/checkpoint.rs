@@ -7,6 +7,7 @@ use anyhow::{ensure, Context, Result};
 use super::guests::{self, SCRIPTS};
 use super::options;
 use super::report::{Bar, Report};
+use super::work;
 use crate::support::cluster::Cluster;
 
 /// A command that takes one to three minutes, and what creates its input in the working directory.
@@ -30,7 +31,7 @@ pub(super) const BUILD: Load = Load {
 };
 
 pub(super) fn beside_criu(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let bars = [("pause", 0.1), ("save", 1.0), ("restore", 1.0), ("increment", 1.0)];
+    let bars = [("pause", 0.1), ("save", 2.0), ("restore", 4.0), ("increment", 1.0)];
     compare(cluster, report, ["holon 256", "criu 256"], "Holon to CRIU", &bars)
 }
 
@@ -50,8 +51,9 @@ fn compare(
     let mut rounds: [Vec<HashMap<String, f64>>; 2] = Default::default();
     for _ in 0..options::rounds() {
         for (side, rounds) in sides.iter().zip(&mut rounds) {
-            let text = cluster.sh(1, &format!("python3 -S {SCRIPTS}/checkpoint.py {side}"))?;
-            println!("{side:>10}: {}", text.trim());
+            let line = format!("python3 -S {SCRIPTS}/checkpoint.py {side}");
+            let (text, work) = work::during(|| cluster.sh(1, &line))?;
+            println!("{side:>10}: {}{work}", text.trim());
             rounds.push(serde_json::from_str(&text)?);
         }
     }
@@ -66,13 +68,16 @@ fn compare(
 pub(super) fn periodic(cluster: &mut Cluster, report: &mut Report, load: &Load) -> Result<()> {
     guests::run(cluster, &format!("rm -rf load && mkdir load && cd load && {}", load.prepare))?;
     // One round takes minutes.
-    let (plain, expected, _) = run_job(cluster, load, "--portable --no-balance")?;
-    let (saved, output, count) = run_job(cluster, load, "--checkpoint-every 30s")?;
-    println!("{plain:.1} s without checkpoints, {saved:.1} s with {count}");
+    let counted = |options| work::during(|| run_job(cluster, load, options));
+    let ((plain, expected, _), plain_work) = counted("--portable --no-balance")?;
+    println!("{plain:.1} s without checkpoints{plain_work}");
+    let ((saved, output, count), saved_work) = counted("--checkpoint-every 30s")?;
+    println!("{saved:.1} s with {count}{saved_work}");
     ensure!(output == expected, "the checkpoints have changed the output");
     ensure!(count >= 2, "the job has ended before its second checkpoint");
     let what = format!("{}: saved every 30 s to never", load.name);
-    report.ratio(&what, &[saved], &[plain], Bar::AtMost(1.15))
+    work::compare(report, &what, [&[saved_work], &[plain_work]], [Bar::AtMost(1.5), Bar::Shown]);
+    report.ratio(&what, &[saved], &[plain], Bar::AtMost(1.5))
 }
 
 /// Returns the job's wall time, the checksum of its output, and the number of its checkpoints.

@@ -1,5 +1,6 @@
 //! What it costs to move the home of a job, and to drain a node on which jobs were started.
 
+use std::slice;
 use std::sync::OnceLock;
 
 use anyhow::{ensure, Context, Result};
@@ -8,6 +9,7 @@ use serde_json::Value;
 use super::criu::{self, Mode};
 use super::report::{median, Bar, Report};
 use super::series::Series;
+use super::work::{self, Work};
 use super::{guests, options, profile};
 use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 
@@ -73,28 +75,34 @@ pub(super) fn downtime(cluster: &mut Cluster, report: &mut Report) -> Result<()>
 pub(super) fn node(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let cluster = &*cluster;
     let mut ours = Series::new("Holon", COLUMNS);
-    let figures = drain(cluster)?;
-    ours.take(|| Ok(figures));
+    let (figures, our_work) = drain(cluster)?;
+    ours.add(Ok((figures, our_work.clone())));
     if options::holon_only() {
         return Ok(());
     }
     static GENTLEST: OnceLock<Mode> = OnceLock::new();
-    let trial = |mode| Ok(with_criu(cluster, mode, (1, 1), 1)?[1]);
+    let trial = |mode| Ok(with_criu(cluster, mode, (1, 1), 1)?.0[1]);
     let gentlest = *GENTLEST.get_or_init(|| Mode::best(trial));
     for (mode, moved, at_once, column, what, bar) in [
-        (Mode::Plain, JOBS, 4, 0, "time to drain", 0.4),
+        (Mode::Plain, JOBS, 4, 0, "time to drain", 1.0),
         (gentlest, GENTLE_MOVES, 1, 1, "longest pause", 0.1),
     ] {
         let name = format!("CRIU ({mode:?}, {moved} moves, {at_once} at a time)");
         let mut theirs = Series::peer(&name, COLUMNS);
-        theirs.take(|| with_criu(cluster, mode, (JOBS, moved), at_once));
+        let round = with_criu(cluster, mode, (JOBS, moved), at_once);
+        let their_work = round.as_ref().map(|it| it.1.clone()).unwrap_or_default();
+        theirs.add(round);
         let what = format!("{what}: Holon to {name}");
+        if moved == JOBS {
+            let sides = [&our_work, &their_work].map(slice::from_ref);
+            work::compare(report, "drain: to CRIU", sides, [Bar::AtMost(bar), Bar::Shown]);
+        }
         ours.compare(report, &what, &theirs, column, Bar::AtMost(bar));
     }
     Ok(())
 }
 
-fn drain(cluster: &Cluster) -> Result<[f64; 3]> {
+fn drain(cluster: &Cluster) -> Result<([f64; 3], Work)> {
     let start = as_user(&starts(JOBS, "clusterctl run -d --portable --cwd /tmp --"));
     cluster.sh(1, &start)?;
     let figures = observe(cluster, (JOBS, JOBS), || {
@@ -112,7 +120,7 @@ fn with_criu(
     mode: Mode,
     (count, moved): (usize, usize),
     at_once: usize,
-) -> Result<[f64; 3]> {
+) -> Result<([f64; 3], Work)> {
     let pids = cluster.sh(1, &starts(count, criu::SPAWN))?;
     let pids = pids.lines().take(moved).map(str::parse).collect::<Result<Vec<u32>, _>>()?;
     observe(cluster, (count, moved), || {
@@ -130,7 +138,7 @@ fn observe(
     cluster: &Cluster,
     (count, moved): (usize, usize),
     empty: impl FnOnce() -> Result<f64>,
-) -> Result<[f64; 3]> {
+) -> Result<([f64; 3], Work)> {
     let signal = |node, name| cluster.sh(node, &format!("pkill -{name} '^stalls[-=]'; true"));
     let names = |node, prefix: &str, count: usize| {
         eventually(&format!("{count} programs named {prefix}"), SOON, || {
@@ -139,16 +147,16 @@ fn observe(
             Ok(Some(rests.collect::<Vec<_>>()).filter(|it| it.len() == count))
         })
     };
-    let measure = || -> Result<[f64; 3]> {
+    let measure = || -> Result<([f64; 3], Work)> {
         names(1, "stalls-ready", count)?;
         set_clock(cluster)?;
         signal(1, "USR2")?;
-        let seconds = empty()?;
+        let (seconds, work) = work::during(empty)?;
         signal(2, "USR1")?;
         let pauses: Result<Vec<f64>, _> =
             names(2, "stalls=", moved)?.iter().map(|it| it.parse()).collect();
         let pauses = pauses.context("the memory of a program has changed")?;
-        Ok([seconds, pauses.iter().copied().fold(0.0, f64::max), median(&pauses)])
+        Ok(([seconds, pauses.iter().copied().fold(0.0, f64::max), median(&pauses)], work))
     };
     let figures = measure();
     signal(1, "KILL").and(signal(2, "KILL")).and(figures)

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{ensure, Context, Result};
 
 use super::turns::Measured;
+use super::work;
 use crate::image::extras;
 use crate::instance::control::Encryption;
 use crate::instance::cores::Pinned;
@@ -91,7 +92,8 @@ pub(super) fn run(cluster: &Cluster, line: &str) -> Result<String> {
     run_on(cluster, 1, line)
 }
 
-fn run_on(cluster: &Cluster, node: usize, line: &str) -> Result<String> {
+/// Like [`run`], on any node.
+pub(super) fn run_on(cluster: &Cluster, node: usize, line: &str) -> Result<String> {
     let output = cluster.capture_within(node, &as_user(line), RUN_MAX)?;
     if !output.status.success() {
         // What is left would compete with the next run.
@@ -105,17 +107,25 @@ fn run_on(cluster: &Cluster, node: usize, line: &str) -> Result<String> {
 }
 
 /// Runs a shell line like [`run`], and measures its wall time in seconds. The guest reads the
-/// clock, so that the time excludes the login.
+/// clock, so that the time excludes the login. The count of instructions includes it.
 pub(super) fn timed(cluster: &Cluster, line: &str) -> Result<Measured> {
-    timed_on(cluster, 1, line)
+    counted(|| timed_on(cluster, 1, line))
+}
+
+fn counted(load: impl FnOnce() -> Result<Measured>) -> Result<Measured> {
+    let (mut measured, work) = work::during(load)?;
+    measured.work = work;
+    Ok(measured)
 }
 
 /// Times one line on node1 and another on node2, which run at the same time.
 pub(super) fn timed_on_both(cluster: &Cluster, [first, second]: [String; 2]) -> Result<Measured> {
-    thread::scope(|scope| {
-        let second = scope.spawn(|| timed_on(cluster, 2, &second));
-        let first = timed_on(cluster, 1, &first)?;
-        Ok(first.beside(&second.join().ok().context("the thread for node2 panicked")??))
+    counted(|| {
+        thread::scope(|scope| {
+            let second = scope.spawn(|| timed_on(cluster, 2, &second));
+            let first = timed_on(cluster, 1, &first)?;
+            Ok(first.beside(&second.join().ok().context("the thread for node2 panicked")??))
+        })
     })
 }
 

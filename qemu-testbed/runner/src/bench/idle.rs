@@ -4,10 +4,10 @@
 //! times that the program has divided by those of a control node, which never changes, and runs
 //! the same loops in between. On a host with two cores, the two nodes share one.
 
-use anyhow::{ensure, Result};
+use anyhow::{ensure, Context, Result};
 
 use super::report::{median, Bar, Report};
-use super::{guests, options, profile};
+use super::{guests, options, profile, work};
 use crate::support::cluster::{Cluster, PROGRAMS, SOON};
 
 const HOME: usize = 1;
@@ -35,7 +35,6 @@ pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
 /// A node with a sleeping process of another node's job, which turns the system call probe on.
 pub(super) fn with_guest(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     const EXEMPT: &str = "until grep -q 0 /proc/sys/holon/syscall_probe_self; do sleep 1; done";
-    // A local job is not exempt from the probe, and so shows what the exemption saves.
     let sides = [("with a guest", Bar::AtMost(1.05)), ("in a job, with a guest", Bar::Shown)];
     compare(cluster, report, sides, |cluster| {
         let job = cluster.run(HOME, "--balance -- sleep 100000")?;
@@ -53,16 +52,41 @@ pub(super) fn with_guest(cluster: &mut Cluster, report: &mut Report) -> Result<(
     })
 }
 
+/// The instructions of the kernel and the module for one `getppid` in a job at home, on a node that
+/// has a guest. Each side also runs without the calls, which takes its start out of the count.
+pub(super) fn calls(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    const CALLS: u32 = 5_000_000;
+    let cluster = &*cluster;
+    let count = |prefix: &str, calls: u32| {
+        let line = format!("{prefix} perl -e 'getppid for 1..{calls}'");
+        let ((), work) = work::during(|| guests::run_on(cluster, NODE, &line).map(drop))?;
+        let done = work.0.get(NODE - 1).context("instructions are counted only without KVM")?;
+        anyhow::Ok((done.kernel + done.module) as f64)
+    };
+    let per_call = |prefix| {
+        let round = |_| Ok((count(prefix, CALLS)? - count(prefix, 0)?) / f64::from(CALLS));
+        count(prefix, 0).and_then(|_| (0..options::rounds()).map(round).collect::<Result<Vec<_>>>())
+    };
+    let job = cluster.run(HOME, "--balance -- sleep 100000")?;
+    cluster.migrate(&cluster.find(HOME, job, "sleep")?, NODE)?;
+    let ours = per_call("clusterctl run --")?;
+    guests::end_job(cluster, job)?;
+    let bare = without_module(cluster, || per_call(""))?;
+    println!("instructions per call: in a job {ours:.1?}, no module {bare:.1?}");
+    report.ratio("getppid in a job: to no module, instructions", &ours, &bare, Bar::AtMost(1.2))
+}
+
 fn compare<const N: usize>(
     cluster: &Cluster,
     report: &mut Report,
     sides: [(&str, Bar); N],
     with_module: impl Fn(&Cluster) -> Result<[Turn; N]>,
 ) -> Result<()> {
-    let (mut with, mut without) = (Vec::new(), vec![without_module(cluster)?]);
+    let bare_turn = || without_module(cluster, || turn(cluster, ""));
+    let (mut with, mut without) = (Vec::new(), vec![bare_turn()?]);
     for _ in 0..options::rounds() {
         with.push(with_module(cluster)?);
-        without.push(without_module(cluster)?);
+        without.push(bare_turn()?);
     }
     for (place, name) in LOOPS.into_iter().enumerate() {
         let (ns, bare): (Vec<_>, Vec<_>) = without.iter().map(|it| it[place]).unzip();
@@ -79,12 +103,12 @@ fn compare<const N: usize>(
     Ok(())
 }
 
-fn without_module(cluster: &Cluster) -> Result<Turn> {
+fn without_module<T>(cluster: &Cluster, measure: impl FnOnce() -> Result<T>) -> Result<T> {
     // The node may still be removing the last job.
     const UNUSED: &str = "while pgrep -x holon-init; do sleep 1; done; \
                           systemctl stop holond; until rmmod holon; do sleep 1; done";
     let unloaded = cluster.sh(NODE, &format!("timeout {} sh -c '{UNUSED}'", SOON.as_secs()));
-    let figures = unloaded.and_then(|_| turn(cluster, ""));
+    let figures = unloaded.and_then(|_| measure());
     cluster.sh(NODE, "systemctl start holond")?;
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))?;
     figures

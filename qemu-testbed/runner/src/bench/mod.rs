@@ -20,10 +20,12 @@ mod paging;
 mod profile;
 mod report;
 mod series;
+mod symbols;
 mod tandem;
 mod transport;
 mod turns;
 mod via;
+mod work;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -33,7 +35,7 @@ use anyhow::Result;
 
 use crate::host::Consent;
 use crate::image;
-use crate::instance::control::{Balance, Encryption};
+use crate::instance::control::Encryption;
 use crate::instance::up::{Payload, Size, Spec};
 use crate::support::cluster::Cluster;
 pub(crate) use catalog::names;
@@ -42,7 +44,7 @@ pub(crate) use options::Options;
 use report::Report;
 
 /// CRIU keeps the image in memory beside the process.
-const SIZE: Size = Size { nodes: 2, mem_mb: 1536, cpus: 1, ..Size::USUAL };
+const SIZE: Size = Size { nodes: 2, mem_mb: 1536, cpus: 1, is_counted: true, ..Size::USUAL };
 const SEED: u64 = 1;
 
 /// Runs the benchmarks that the words select, or all but those for tuning.
@@ -63,7 +65,7 @@ pub(crate) fn run(
             println!("\n== {name}, {}", encryption.word());
             options::set_default_rounds(catalog::default_rounds(name, encryption));
             let began = Instant::now();
-            let cluster = kept.take().map_or_else(|| start(dir, nodes, encryption), Ok);
+            let cluster = kept.take().map_or_else(|| start(dir, name, nodes, encryption), Ok);
             match cluster.and_then(|cluster| measure(cluster, bench, &mut report)) {
                 Ok(cluster) => kept = Some(cluster),
                 Err(error) => report.missing(name, &error),
@@ -75,8 +77,8 @@ pub(crate) fn run(
     Ok(report.finish())
 }
 
-fn start(dir: &Path, nodes: usize, encryption: Encryption) -> Result<Cluster> {
-    let (size, payload, balance) = (Size { nodes, ..SIZE }, Payload::Holon, Balance::Asked);
+fn start(dir: &Path, name: &str, nodes: usize, encryption: Encryption) -> Result<Cluster> {
+    let (size, payload, balance) = (Size { nodes, ..SIZE }, Payload::Holon, catalog::balance(name));
     let cluster = Cluster::up_with(dir, Spec { size, seed: SEED, payload, encryption, balance })?;
     guests::set_up(&cluster).map(|()| cluster)
 }
@@ -84,7 +86,7 @@ fn start(dir: &Path, nodes: usize, encryption: Encryption) -> Result<Cluster> {
 /// A failed benchmark's cluster is stopped, because its remains would distort the next one.
 fn measure(mut cluster: Cluster, (name, run): Bench, report: &mut Report) -> Result<Cluster> {
     let _pinned = catalog::is_pinned(name).then(|| guests::pin(&mut cluster)).transpose()?;
-    match run(&mut cluster, report) {
+    match work::attach(&mut cluster).and_then(|()| run(&mut cluster, report)) {
         Ok(()) => Ok(cluster),
         Err(error) => cluster.down().and(Err(error)),
     }

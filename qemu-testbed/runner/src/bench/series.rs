@@ -4,6 +4,7 @@ use anyhow::{anyhow, Result};
 
 use super::options;
 use super::report::{median, Bar, Report};
+use super::work::{self, Work};
 
 /// The figures of one side.
 pub(super) struct Series<const N: usize> {
@@ -31,17 +32,22 @@ impl<const N: usize> Series<N> {
         Self { is_skipped: options::holon_only(), ..Self::new(name, columns) }
     }
 
-    /// Measures and prints a round, unless an earlier one has failed.
+    /// Measures and prints a round, unless an earlier one has failed. The instructions that are
+    /// printed include those with which `measure` prepares the round.
     pub(super) fn take(&mut self, measure: impl FnOnce() -> Result<[f64; N]>) {
-        if self.is_skipped || self.has_failed {
-            return;
+        if !self.is_skipped && !self.has_failed {
+            self.add(work::during(measure));
         }
+    }
+
+    /// Records and prints a round that has been measured.
+    pub(super) fn add(&mut self, round: Result<([f64; N], Work)>) {
         let title = format!("  round {}  {:16}", self.rounds.len() + 1, self.name);
-        match measure() {
-            Ok(figures) => {
+        match round {
+            Ok((figures, work)) => {
                 let named = self.columns.iter().zip(figures);
                 let parts: Vec<_> = named.map(|(name, it)| format!("{it:9.1} {name}")).collect();
-                println!("{title}{}", parts.join(","));
+                println!("{title}{}{work}", parts.join(","));
                 self.rounds.push(figures);
             }
             Err(error) => {

@@ -7,7 +7,8 @@ use anyhow::{ensure, Context, Result};
 
 use super::guests::{self, SCRIPTS};
 use super::report::{median, spread, Bar, Report};
-use super::{options, profile};
+use super::turns::Measured;
+use super::{options, profile, work};
 use crate::support::cluster::Cluster;
 use crate::support::redis::{Redis, CLIENT_NODE};
 
@@ -36,26 +37,28 @@ pub(super) fn computation(cluster: &mut Cluster, report: &mut Report) -> Result<
         let (tandem, output) =
             profile::during(cluster, what, || run_job(cluster, "--tandem", &command))?;
         let last = cluster.json(1, &format!("job show {LAST_JOB}"))?["checkpoint"].take();
-        println!("{plain:.1} s unprotected, {tandem:.1} s in tandem; last checkpoint: {last}");
+        println!("{:.1} s unprotected{}", plain.figure, plain.work);
+        println!("{:.1} s in tandem; last checkpoint: {last}{}", tandem.figure, tandem.work);
         ensure!(output == expected, "the checkpoints have changed the output");
         let count = last["number"].as_u64().unwrap_or(0);
         // Otherwise a job whose checkpoints fail would get a good ratio.
         ensure!(count >= 2, "the job has had too few checkpoints");
         let what = format!("{what} ({count} checkpoints): tandem to unprotected");
-        report.ratio(&what, &[tandem], &[plain], Bar::AtMost(1.5))?;
+        report.ratio(&what, &[tandem.figure], &[plain.figure], Bar::AtMost(1.5))?;
+        work::compare(report, &what, [&[tandem.work], &[plain.work]], [Bar::Shown; 2]);
     }
     print_journal(cluster, 1)
 }
 
 /// Returns the job's wall time, and the checksum of its output.
-fn run_job(cluster: &Cluster, options: &str, command: &str) -> Result<(f64, String)> {
+fn run_job(cluster: &Cluster, options: &str, command: &str) -> Result<(Measured, String)> {
     let line = format!(
         "cd $(mktemp -d ~/rewrite.XXXX) && \
          job=$(clusterctl run -d {options} -- {command}) && \
          echo $job >/var/tmp/rewrite.job && clusterctl job wait $job"
     );
-    let seconds = guests::timed(cluster, &line)?.figure;
-    Ok((seconds, guests::run(cluster, &format!("clusterctl job logs {LAST_JOB} | cksum"))?))
+    let timed = guests::timed(cluster, &line)?;
+    Ok((timed, guests::run(cluster, &format!("clusterctl job logs {LAST_JOB} | cksum"))?))
 }
 
 /// The reply time on one connection, and its longest wait in a power cut of the server's node.

@@ -3,6 +3,7 @@
 use anyhow::{anyhow, ensure, Context, Result};
 
 use super::report::{median, Bar, Report};
+use super::work::{self, Work};
 use super::{options, profile};
 use crate::support::cluster::Cluster;
 
@@ -87,13 +88,14 @@ pub(super) struct Measured {
     output: Vec<String>,
     /// Text that is printed after the figure, to explain it.
     pub detail: String,
+    pub work: Work,
 }
 
 impl Measured {
     pub(super) fn new<'a>(figure: f64, lines: impl IntoIterator<Item = &'a str>) -> Self {
         let mut output: Vec<_> = lines.into_iter().map(String::from).collect();
         output.sort();
-        Self { figure, output, detail: String::new() }
+        Self { figure, output, detail: String::new(), work: Work::default() }
     }
 
     /// The result of two runs that began at the same time.
@@ -113,6 +115,8 @@ impl Measured {
 pub(super) struct Turns {
     load: String,
     sides: Vec<(Side, Result<Vec<f64>>)>,
+    /// Of each run that has a figure.
+    work: Vec<(Side, Work)>,
 }
 
 impl Turns {
@@ -141,13 +145,16 @@ impl Turns {
         for round in 0..rounds {
             turns.round(round, |side| {
                 let since = side.is_ours().then(|| last_event(cluster));
-                let measured = match side.is_ours() {
-                    true => profile::during(cluster, load, || measure(side, round))?,
-                    false => measure(side, round)?,
-                };
+                let (mut measured, work) = work::during(|| match side.is_ours() {
+                    true => profile::during(cluster, load, || measure(side, round)),
+                    false => measure(side, round),
+                })?;
+                if measured.work.0.is_empty() {
+                    measured.work = work;
+                }
                 let moves = since.map(|since| moves(cluster, &since)).unwrap_or_default();
-                let Measured { figure, detail, .. } = &measured;
-                println!("  round {}  {:14}{figure:8.2}{moves}{detail}", round + 1, side.name());
+                let (Measured { figure, detail, work, .. }, name) = (&measured, side.name());
+                println!("  round {}  {name:14}{figure:8.2}{moves}{detail}{work}", round + 1);
                 Ok(measured)
             });
         }
@@ -161,7 +168,7 @@ impl Turns {
 
     fn new(load: &str, sides: &[Side]) -> Self {
         let sides = sides.iter().map(|side| (*side, Ok(Vec::new()))).collect();
-        Self { load: load.to_owned(), sides }
+        Self { load: load.to_owned(), sides, work: Vec::new() }
     }
 
     fn round(&mut self, round: usize, mut measure: impl FnMut(Side) -> Result<Measured>) {
@@ -174,10 +181,11 @@ impl Turns {
             if side.is_scheduler() && is_behind {
                 continue;
             }
-            let checked = measure(*side).and_then(|Measured { figure, output, .. }| {
+            let checked = measure(*side).and_then(|Measured { figure, output, work, .. }| {
                 let (other, expected) = first.get_or_insert_with(|| (*side, output.clone()));
                 let other = other.name();
                 ensure!(output == *expected, "it printed {output:?}, but {other} {expected:?}");
+                self.work.push((*side, work));
                 Ok(figure)
             });
             match checked {
@@ -209,6 +217,17 @@ impl Turns {
 
     /// Reports the ratio of our side to another one, or that it is missing.
     pub(super) fn compare(&self, report: &mut Report, other: Side, bar: Bar) {
+        self.compare_with_total(report, other, bar, Bar::Shown);
+    }
+
+    /// Like [`Self::compare`], with a target for the instructions of all nodes too.
+    pub(super) fn compare_with_total(
+        &self,
+        report: &mut Report,
+        other: Side,
+        bar: Bar,
+        total: Bar,
+    ) {
         let what = format!("{}: to {}", self.load, other.name());
         let ours = self.sides.iter().map(|it| it.0).find(|side| side.is_ours());
         let ours = ours.context("Holon was not run").and_then(|side| self.figures(side));
@@ -220,8 +239,13 @@ impl Turns {
             theirs => report.ratio(&what, ours, theirs, bar),
         });
         if let Err(error) = added {
-            report.missing(&what, &error);
+            return report.missing(&what, &error);
         }
+        let of = |wanted: &dyn Fn(Side) -> bool| -> Vec<_> {
+            self.work.iter().filter(|it| wanted(it.0)).map(|it| it.1.clone()).collect()
+        };
+        let (ours, theirs) = (of(&Side::is_ours), of(&|side| side == other));
+        work::compare(report, &what, [&ours, &theirs], [Bar::Shown, total]);
     }
 
     /// Reports the ratios to all schedulers. The target applies to the best one.

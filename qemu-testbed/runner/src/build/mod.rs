@@ -15,7 +15,7 @@ use anyhow::{anyhow, Context, Result};
 use holon_packages::contents;
 pub(crate) use module::prefer_incremental;
 use module::Variant;
-pub(crate) use programs::compiler;
+pub(crate) use programs::{compiler, counter_plugin};
 
 use crate::host::{self, Consent};
 use crate::image::disk::{self, Image};

@@ -1,4 +1,5 @@
-//! Builds the C programs that scenarios run in the guests, including the memory tests.
+//! Builds the C programs that scenarios run in the guests, including the memory tests, and the
+//! plugin for QEMU.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -41,6 +42,17 @@ pub(crate) fn build() -> Result<Vec<(String, PathBuf)>> {
     programs.extend(memory_tests(&out)?);
     programs.sort();
     Ok(programs)
+}
+
+/// Builds the plugin that counts instructions, if it has changed.
+pub(crate) fn counter_plugin() -> Result<PathBuf> {
+    let source = place::repo().join("qemu-testbed/runner/plugin/count.c");
+    let plugin = place::repo().join("target/count.so");
+    if is_older(&plugin, &source) {
+        let mut command = compiler()?;
+        process::output(command.args(["-shared", "-pthread", "-o"]).arg(&plugin).arg(&source))?;
+    }
+    Ok(plugin)
 }
 
 /// The host's C compiler, as the environment names it.

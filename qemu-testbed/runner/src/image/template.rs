@@ -155,6 +155,7 @@ fn guest(image: &Image, shape: Shape, part: &Path, memory: Memory) -> Result<Gue
         ssh_port: qemu::free_port()?,
         memory,
         cluster: Cluster::Unplugged,
+        counter: None,
     })
 }
 

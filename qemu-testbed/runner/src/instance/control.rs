@@ -40,6 +40,9 @@ pub(crate) struct Config {
     /// QEMU's name of the CPU model of each node that does not have the default.
     #[serde(default)]
     pub models: BTreeMap<usize, String>,
+    /// The plugin that counts the nodes' instructions.
+    #[serde(default)]
+    pub counter: Option<PathBuf>,
     /// What the switch's dice start from.
     pub seed: u64,
     /// The host's port of each node's sshd.

@@ -17,6 +17,7 @@ use super::control::{
 };
 use crate::image::disk::Image;
 use crate::image::template::Template;
+use crate::node::counter::Counter;
 use crate::node::qemu::{self, Cluster, Guest, Memory};
 use crate::node::qmp::Qmp;
 use crate::switch::Switch;
@@ -119,6 +120,7 @@ impl Supervisor {
         if boot == Boot::Warm || !disk.exists() {
             qemu::overlay(&template.disk(), "qcow2", &disk)?;
         }
+        let counter = |plugin| Counter { plugin, socket: self.config.socket(node, "count") };
         let guest = Guest {
             image,
             node,
@@ -136,6 +138,7 @@ impl Supervisor {
                 Boot::Cold => Memory::Fresh,
             },
             cluster: Cluster::Switch(self.config.socket(node, "net")),
+            counter: self.config.counter.clone().map(counter),
         };
         let (child, _) = qemu::launch(&guest)?;
         self.nodes[index] = Some(child);

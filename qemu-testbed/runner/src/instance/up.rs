@@ -18,6 +18,7 @@ use super::{ready, reload};
 use crate::build;
 use crate::host::Consent;
 use crate::image::{self, template, Kernel};
+use crate::node::emulator::has_kvm;
 use crate::node::qemu;
 use crate::ui::{self, Step};
 
@@ -34,11 +35,14 @@ pub(crate) struct Size {
     pub wide: Option<usize>,
     /// The nodes that do not have the default CPU, each with QEMU's name of its model.
     pub models: &'static [(usize, &'static str)],
+    /// Whether their instructions are counted, which is possible only without KVM.
+    pub is_counted: bool,
 }
 
 impl Size {
     /// The cluster of most scenarios.
-    pub(crate) const USUAL: Self = Self { nodes: 3, mem_mb: 768, cpus: 2, wide: None, models: &[] };
+    pub(crate) const USUAL: Self =
+        Self { nodes: 3, mem_mb: 768, cpus: 2, wide: None, models: &[], is_counted: false };
 
     /// The CPU models, by node.
     pub(super) fn models(self) -> BTreeMap<usize, String> {
@@ -134,6 +138,7 @@ pub(crate) fn up(dir: &Path, spec: Spec) -> Result<Instance> {
         wide: size.wide,
         wide_mem_mb: wide_mem_mb(size.mem_mb),
         models: size.models(),
+        counter: (size.is_counted && !has_kvm()).then(build::counter_plugin).transpose()?,
         seed,
         ssh_ports,
         image,

@@ -1,7 +1,9 @@
 //! One guest: its QEMU process (`qemu`, `emulator`), QEMU's control socket (`qmp`), its serial
-//! console (`console`), and commands that run inside it (`ssh`).
+//! console (`console`), its instruction counter (`counter`), and commands that run inside it
+//! (`ssh`).
 
 pub(crate) mod console;
+pub(crate) mod counter;
 pub(crate) mod emulator;
 pub(crate) mod qemu;
 pub(crate) mod qmp;

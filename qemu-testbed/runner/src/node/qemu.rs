@@ -11,6 +11,7 @@ use anyhow::{Context, Result};
 
 use crate::image::disk::Image;
 use crate::image::{self, Kernel};
+use crate::node::counter::Counter;
 use crate::node::emulator::{has_kvm, Emulator};
 use crate::node::qmp::Qmp;
 use crate::node::{console, tsc};
@@ -123,6 +124,8 @@ pub(crate) struct Guest {
     pub memory: Memory,
     /// Network.
     pub cluster: Cluster,
+    /// What counts its instructions.
+    pub counter: Option<Counter>,
 }
 
 /// Starts a guest, from its saved state if it has one. It ends with the calling thread.
@@ -213,6 +216,9 @@ fn arguments(guest: &Guest) -> Vec<String> {
     put("-chardev", format!("file,id=serial0,path={serial},append=on"));
     put("-serial", "chardev:serial0".into());
     put("-qmp", format!("unix:{},server=on,wait=off", guest.qmp.display()));
+    if let Some(counter) = &guest.counter {
+        put("-plugin", counter.argument());
+    }
     if matches!(guest.memory, Memory::Restore { .. } | Memory::Derive { .. }) {
         put("-incoming", "defer".into());
     }

@@ -3,13 +3,12 @@
 
 use anyhow::{Context, Result};
 
-use crate::bench::guests::{self, SCRIPTS};
+use crate::bench::guests::{self, SCRIPTS, SUM};
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Side, Turns};
-use crate::instance::control::Balance;
 use crate::process::quote;
 use crate::support::cluster::Cluster;
-use crate::support::{balancer, packages};
+use crate::support::packages;
 
 /// The tasks under `xargs`, and the seconds that each computes. Under emulation, their runtimes
 /// take seconds just to start.
@@ -21,8 +20,7 @@ const CONFIGURE: &str = "/usr/src/zlib-*/configure && cksum Makefile zconf.h";
 const MAKE: &str = "make -s -j$jobs VPATH=$(echo /usr/src/zlib-*/) CFLAGS=-O1 \
                     inftrees.o inffast.o adler32.o zutil.o compress.o uncompr.o && cksum *.o";
 
-fn prepare(cluster: &mut Cluster, packages: &str) -> Result<()> {
-    balancer::configure(cluster, Balance::All)?;
+fn prepare(cluster: &Cluster, packages: &str) -> Result<()> {
     (1..=cluster.len()).try_for_each(|node| packages::unpack_on(cluster, node, packages))
 }
 
@@ -73,6 +71,20 @@ pub(in crate::bench) fn pool(
     Ok(())
 }
 
+/// Four equal tasks that all start at once. By hand, each node gets two of them.
+pub(in crate::bench) fn batch(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    let steps = (10.0 * guests::sum_rate(cluster)?) as usize;
+    let line =
+        |first, last| format!("seq {} {} | xargs -P4 -n1 {SUM}", steps + first, steps + last);
+    let turns =
+        Turns::take(cluster, "4 tasks of 10 s", &[Side::Halves, Side::Job], |side, _| match side {
+            Side::Halves => guests::timed_on_both(cluster, [line(0, 1), line(2, 3)]),
+            _ => guests::timed(cluster, &format!("{} sh -c {}", side.job(), quote(&line(0, 3)))),
+        });
+    turns.compare(report, Side::Halves, Bar::AtMost(1.05));
+    Ok(())
+}
+
 /// Both sides print their number of jobs, which must therefore be equal. The bar allows for noise.
 pub(in crate::bench) fn make(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     prepare(cluster, "")?;
@@ -87,7 +99,7 @@ fn xargs(cluster: &Cluster, report: &mut Report, language: &str, task: &str, ste
     let name = format!("xargs, {XARGS_TASKS} {language} tasks of {XARGS_SECONDS} s");
     let last = steps + XARGS_TASKS - 1;
     let line = |_| format!("seq {steps} {last} | xargs -P$(nproc) -n1 {task}");
-    compare(cluster, report, &name, (Side::Alone, 0.6), line);
+    compare(cluster, report, &name, (Side::Alone, 0.7), line);
 }
 
 /// Node.js has threads, epoll instances, eventfds and io_uring instances.

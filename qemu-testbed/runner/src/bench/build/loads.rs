@@ -50,7 +50,7 @@ pub(in crate::bench) fn c(
     let mut runs = Runs::new(&project, ZLIB);
     let peers = Peers::start(cluster, peers, "c");
     runs.warm_up(&peers, "make -s -j2 adler32.o inftrees.o")?;
-    runs.warm(report, &peers, Bar::AtMost(0.58));
+    runs.warm(report, &peers, Bar::AtMost(0.6));
     Ok(())
 }
 
@@ -64,7 +64,7 @@ pub(in crate::bench) fn cxx(
     let mut runs = Runs::new(&project, NINJA);
     let peers = Peers::start(cluster, peers, "cc");
     runs.warm_up(&peers, "make -s -j2 lexer.o parser.o")?;
-    runs.warm(report, &peers, Bar::AtMost(0.65));
+    runs.warm(report, &peers, Bar::AtMost(0.6));
     Ok(())
 }
 

@@ -13,6 +13,7 @@ use crate::support::cluster::Cluster;
 /// The local build comes first, because the others must produce what it did.
 const SIDES: [Side; 2] = [Side::Alone, Side::Job];
 const TO_FASTEST_PEER: Bar = Bar::AtMost(0.85);
+const INSTRUCTIONS_TO_ONE_NODE: Bar = Bar::AtMost(1.08);
 /// The bytes that node2 receives during the first build, divided by the size of the sources.
 const RECEIVED_TO_SOURCES: Bar = Bar::AtMost(1.5);
 
@@ -118,7 +119,7 @@ impl<'a> Runs<'a> {
                 false => peers.measure(side, |prefix| Ok(self.measure(side, prefix)?.0)),
             }
         });
-        turns.compare(report, Side::Alone, bar);
+        turns.compare_with_total(report, Side::Alone, bar, INSTRUCTIONS_TO_ONE_NODE);
         turns.compare_with_schedulers(report, TO_FASTEST_PEER);
     }
 
@@ -126,8 +127,12 @@ impl<'a> Runs<'a> {
     fn measure(&mut self, side: Side, prefix: &str) -> Result<(Measured, Activity)> {
         let Project { cluster, dir, .. } = self.project;
         let line = format!("cd {dir} && jobs={} && {prefix} {}", jobs(side), self.build.command);
-        let activity = Activity::during(cluster, || Ok(guests::timed(cluster, &line)?.figure))?;
-        let mut measured = Measured::new(activity.seconds, []);
+        let mut measured = Measured::new(0.0, []);
+        let activity = Activity::during(cluster, || {
+            let timed = guests::timed(cluster, &line)?;
+            (measured.figure, measured.work) = (timed.figure, timed.work);
+            Ok(timed.figure)
+        })?;
         measured.detail = format!("  {}", activity.busy());
         let sums = cluster.sh(1, &format!("cd {dir} && sha256sum {}", self.build.outputs))?;
         if side == Side::Alone || options::holon_only() {

@@ -7,6 +7,7 @@ use super::output::Figures;
 use super::peers::{Scope, Side, HOLDER, STAT_PORT};
 use super::{table, ROUNDS};
 use crate::bench::report::{median, Report};
+use crate::bench::work;
 use crate::support::cluster::{Cluster, PROGRAMS};
 
 /// Pages that are fetched one by one.
@@ -31,8 +32,11 @@ impl<T> Series<T> {
     /// Measures once more, unless it failed before.
     pub(super) fn round(&mut self, measure: impl FnOnce() -> Result<T>) {
         let Ok(rounds) = &mut self.rounds else { return };
-        match measure() {
-            Ok(figures) => rounds.push(figures),
+        match work::during(measure) {
+            Ok((figures, work)) => {
+                rounds.push(figures);
+                println!("  round {}  {}{work}", rounds.len(), self.name);
+            }
             Err(error) => self.rounds = Err(error.context(self.name)),
         }
     }
