@@ -1,5 +1,6 @@
 //! The table of all jobs known to this node, and the state of job number allocation.
 
+mod layout;
 pub(crate) mod merge;
 pub(crate) mod store;
 
@@ -258,16 +259,21 @@ impl JobTable {
     }
 
     fn forget_old(&mut self, has_log: bool) {
-        let over = |r: &&JobRecord| matches!(r.state, JobState::Ended | JobState::Lost);
         let mut ended: Vec<&JobRecord> =
-            self.records.values().filter(over).filter(|r| r.has_log == has_log).collect();
-        // Results and checkpoints can be found only through their record.
-        ended.retain(|r| !r.has_copies() && !r.can_be_revived() && !r.is_unconfirmed());
+            self.records.values().filter(|r| r.has_log == has_log && can_be_forgotten(r)).collect();
         let too_many = ended.len().saturating_sub(ENDED_MAX);
         ended.sort_by_key(|r| (r.ended.as_ref().unwrap_or(&r.started), r.job));
         let oldest: Vec<u32> = ended[..too_many].iter().map(|r| r.job).collect();
         self.records.retain(|job, _| !oldest.contains(job));
     }
+}
+
+/// Results and checkpoints can be found only through their record, which therefore has to stay.
+fn can_be_forgotten(record: &JobRecord) -> bool {
+    matches!(record.state, JobState::Ended | JobState::Lost)
+        && !record.has_copies()
+        && !record.can_be_revived()
+        && !record.is_unconfirmed()
 }
 
 #[cfg(test)]

@@ -1,15 +1,19 @@
-//! Stores the job table on disk, for the next start of the daemon.
+//! Stores the job table on disk, for the next start of the daemon. A change is added to the file with
+//! one write and one sync, and the file is replaced when it has no room left.
 
-use crate::cluster::record::JobRecord;
+use super::layout::{self, Room};
+use super::{can_be_forgotten, JobTable};
+use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::Cluster;
 use crate::host::time::now_rfc3339;
 use holon_cluster_state::is_ahead;
 use holon_filetree::publish;
 use rustix::fs::{flock, renameat_with, FlockOperation, RenameFlags, CWD};
 use rustix::io::Errno;
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 /// The daemon's own directory.
@@ -20,14 +24,42 @@ const NUMBER_MAX: &str = "job-max";
 const WHOLE_SINCE: &str = "jobs-whole-since";
 /// By this much, and by its own size, the table can grow on a full disk.
 const RESERVE_LEN: u64 = 256 << 10;
+/// The room for changes in a new file.
+const ROOM_LEN: usize = 256 << 10;
 
-/// Which version of the job table was last written, to avoid rewriting an unchanged one.
+/// Which version of the job table was last written, so that only its changes have to be.
 #[derive(Default)]
 pub(crate) struct Written {
     last_number: Option<u32>,
     generation: Option<u64>,
     /// The content of [`NUMBER_MAX`], which lags behind while the records show the last number.
     number_file: Option<u32>,
+    /// The records of the last write, even if that has failed.
+    records: BTreeMap<u32, JobRecord>,
+    /// `None` if the file may differ from `records`, so that it has to be replaced.
+    room: Option<Room>,
+}
+
+impl Written {
+    /// Copies the records that have changed, and returns their numbers.
+    fn follow(&mut self, jobs: &JobTable) -> Vec<u32> {
+        self.records.retain(|job, record| {
+            let is_known = jobs.get(*job).is_some();
+            // The file keeps a forgotten record, so the next daemon must forget that version too.
+            if !is_known && !can_be_forgotten(record) {
+                self.room = None;
+            }
+            is_known
+        });
+        let mut changed = Vec::new();
+        for record in jobs.all() {
+            if self.records.get(&record.job) != Some(record) {
+                self.records.insert(record.job, record.clone());
+                changed.push(record.job);
+            }
+        }
+        changed
+    }
 }
 
 /// Whether the table on disk is up to date. Never waits for a write in progress.
@@ -44,17 +76,22 @@ pub(crate) fn write(cluster: &Cluster) {
 
 /// Like [`write`], for a caller that must not continue unless the table is on disk.
 pub(crate) fn commit(cluster: &Cluster) -> std::io::Result<()> {
+    let (wanted, wanted_number) = {
+        let jobs = &cluster.state().jobs;
+        (Some(jobs.generation()), Some(jobs.last_number()))
+    };
     // Held during the write, so that an older table never replaces a newer one.
     let mut written = cluster.written.lock();
-    let (records, generation, last_number) = {
-        let state = cluster.state();
-        let generation = Some(state.jobs.generation());
-        let records = (written.generation != generation)
-            .then(|| state.jobs.all().cloned().collect::<Vec<_>>());
-        (records, generation, state.jobs.last_number())
+    // The first of the callers that have waited together writes the changes of all.
+    if written.generation >= wanted && written.last_number == wanted_number {
+        return Ok(());
+    }
+    let (changed, generation, last_number) = {
+        let jobs = &cluster.state().jobs;
+        (written.follow(jobs), Some(jobs.generation()), jobs.last_number())
     };
     let dir = &cluster.node.state_dir;
-    let kept = put_table(dir, &mut written, records.as_deref(), last_number);
+    let kept = put_table(dir, &mut written, &changed, last_number);
     if kept.is_ok() {
         (written.generation, written.last_number) = (generation, Some(last_number));
     }
@@ -70,23 +107,56 @@ pub(crate) fn commit(cluster: &Cluster) -> std::io::Result<()> {
     kept
 }
 
-/// Writes the records if they have changed, and the last number unless [`load`] can derive it.
+/// Writes the records that have `changed`, and the last number unless [`load`] can derive it.
 fn put_table(
     dir: &Path,
     written: &mut Written,
-    records: Option<&[JobRecord]>,
+    changed: &[u32],
     last_number: u32,
 ) -> std::io::Result<()> {
-    let later = |last, it: &JobRecord| if is_ahead(it.job, last) { it.job } else { last };
-    let derived = match records {
-        Some(records) => written.number_file.map(|stored| records.iter().fold(stored, later)),
-        None => written.last_number,
-    };
-    if derived != Some(last_number) {
+    let (room, records) = (written.room.take(), &written.records);
+    let later = |last, job: &u32| if is_ahead(*job, last) { *job } else { last };
+    if written.number_file.map(|stored| records.keys().fold(stored, later)) != Some(last_number) {
         exchange(dir, NUMBER_MAX, last_number.to_string().as_bytes())?;
         written.number_file = Some(last_number);
     }
-    records.map_or(Ok(()), |records| exchange(dir, RECORDS, &serde_json::to_vec(records)?))
+    let left = match room {
+        Some(room) if changed.is_empty() => Some(room),
+        // A failed sync is not repeated, because the second would succeed without the data.
+        Some(room) => append(dir, room, changed.iter().filter_map(|job| records.get(job)))
+            .inspect_err(|error| log::warn!("cannot add to {RECORDS}: {error}; replacing it"))
+            .unwrap_or(None),
+        None => None,
+    };
+    written.room = Some(left.map_or_else(|| replace(dir, records), Ok)?);
+    Ok(())
+}
+
+/// Returns the room that is left, or `None` if the records do not fit. It overwrites blank sectors,
+/// so it needs no free space, and the sync has no metadata to write.
+fn append<'a>(
+    dir: &Path,
+    room: Room,
+    records: impl Iterator<Item = &'a JobRecord>,
+) -> std::io::Result<Option<Room>> {
+    let Some((line, left)) = room.fill(records)? else { return Ok(None) };
+    let file = OpenOptions::new().write(true).open(dir.join(RECORDS))?;
+    flock(&file, FlockOperation::LockExclusive)?;
+    file.write_all_at(&line, room.start as u64)?;
+    // A child that is being forked shares the lock, and would keep it after the close.
+    flock(&file, FlockOperation::Unlock)?;
+    file.sync_data().map(|()| Some(left))
+}
+
+fn replace(dir: &Path, records: &BTreeMap<u32, JobRecord>) -> std::io::Result<Room> {
+    let with_room = |len| -> std::io::Result<Room> {
+        let (text, room) = layout::file(records.values(), len)?;
+        exchange(dir, RECORDS, &text).map(|()| room)
+    };
+    with_room(ROOM_LEN).or_else(|error| match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => with_room(0),
+        _ => Err(error),
+    })
 }
 
 /// Like [`put`], but also works on a full disk, because it overwrites a spare file and then swaps
@@ -94,6 +164,8 @@ fn put_table(
 fn exchange(dir: &Path, name: &str, text: &[u8]) -> std::io::Result<()> {
     let (path, len) = (dir.join(name), text.len() as u64);
     let spare = path.with_extension("spare");
+    // Until the last swap is durable, the spare file may still be the real one after a power cut.
+    sync(dir)?;
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(false).mode(0o600);
     let mut file = options.open(&spare)?;
@@ -139,7 +211,8 @@ pub(crate) fn has_records(dir: &Path) -> bool {
 /// Loads the job table and the last job number that the previous daemon stored.
 pub(crate) fn load(cluster: &Cluster) {
     let dir = &cluster.node.state_dir;
-    // Until the last swap is durable, the spare file may still be the real one after a power cut.
+    // The previous daemon may have exited between a write or a swap and its sync.
+    let _ = File::open(dir.join(RECORDS)).and_then(|file| file.sync_data());
     let _ = sync(dir);
     let last_number = fs::read_to_string(dir.join(NUMBER_MAX)).unwrap_or_default();
     let (records, is_whole) = read_from(dir);
@@ -188,28 +261,27 @@ fn read_from(dir: &Path) -> (Vec<JobRecord>, bool) {
 /// Parses the valid records, and returns whether all were valid. One record from another version
 /// must not cause the loss of the others.
 fn parse(bytes: &[u8]) -> (Vec<JobRecord>, bool) {
-    if bytes.is_empty() {
-        return (Vec::new(), false);
+    let content = layout::read(bytes);
+    if content.is_damaged {
+        log::error!("{RECORDS} is damaged; recovering the affected jobs from the other nodes");
     }
-    let values = serde_json::from_slice::<Vec<serde_json::Value>>(bytes);
-    let values = match values {
-        Ok(values) => values,
-        Err(error) => {
-            log::error!(
-                "cannot parse {RECORDS}: {error}; recovering the jobs from the other nodes"
-            );
-            return (Vec::new(), false);
-        }
-    };
-    let count = values.len();
-    let mut records = Vec::new();
-    for value in values {
-        match serde_json::from_value(value) {
+    let numbered = content.records.into_iter().enumerate();
+    let latest: BTreeMap<_, _> =
+        numbered.map(|(index, value)| (value["job"].as_u64(), (index, value))).collect();
+    let (mut records, mut is_whole) = (Vec::new(), !content.is_damaged);
+    for (index, value) in latest.into_values() {
+        match serde_json::from_value::<JobRecord>(value) {
+            // The damaged line may have recorded its end, and it must not run again.
+            Ok(JobRecord { state, .. })
+                if index < content.doubtful
+                    && !matches!(state, JobState::Ended | JobState::Lost) => {}
             Ok(record) => records.push(record),
-            Err(error) => log::error!("skipping an invalid record in {RECORDS}: {error}"),
+            Err(error) => {
+                log::error!("skipping an invalid record in {RECORDS}: {error}");
+                is_whole = false;
+            }
         }
     }
-    let is_whole = records.len() == count;
     (records, is_whole)
 }
 
@@ -217,6 +289,7 @@ fn parse(bytes: &[u8]) -> (Vec<JobRecord>, bool) {
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
+    use std::sync::Arc;
 
     /// As the release wrote it that had no group for users yet.
     const OLD: &str = r#"[{"job":7,"home":0,"account":{"uid":0,"gid":0,"groups":[0],"name":"root",
@@ -225,6 +298,140 @@ mod tests {
         "spec":{"argv":["make"],"env":["A=1"],"cwd":"/","umask":18,
         "limits":[{"resource":7,"soft":1024,"hard":4096}],"on":null,"restart":"exec","uid":null,
         "detach":true,"terminal":null}}]"#;
+
+    /// A node that has stored so many running jobs.
+    fn node(dir: &Path, count: u32) -> Arc<Cluster> {
+        let cluster = crate::daemon::tests::daemon_storing_in(dir, 3, 0).cluster.clone();
+        for job in 1..=count {
+            cluster.state().jobs.merge(record(job, 0));
+        }
+        commit(&cluster).expect("written");
+        cluster
+    }
+
+    fn end(cluster: &Cluster, job: u32) {
+        cluster.state().jobs.change(job, |it| it.state = JobState::Ended).expect("known");
+    }
+
+    fn assert_stored(cluster: &Cluster) {
+        let records = Vec::from_iter(cluster.state().jobs.all().cloned());
+        assert_eq!(read_from(&cluster.node.state_dir), (records, true));
+    }
+
+    /// Commits, and returns the kernel's counts of the writes and of their bytes.
+    fn cost(cluster: &Cluster) -> [u64; 2] {
+        let counts = || {
+            let text = fs::read_to_string("/proc/thread-self/io").expect("read");
+            ["syscw: ", "wchar: "].map(|name| {
+                let value = text.lines().find_map(|line| line.strip_prefix(name));
+                value.expect("listed").parse::<u64>().expect("a number")
+            })
+        };
+        let before = counts();
+        commit(cluster).expect("written");
+        let after = counts();
+        [after[0] - before[0], after[1] - before[1]]
+    }
+
+    #[test]
+    fn one_changed_record_among_335_takes_at_most_4_kb() {
+        let dir = tempfile::tempdir_in("/dev/shm").expect("made");
+        let cluster = node(dir.path(), 335);
+        let change = |index: u32| {
+            cluster.state().jobs.change(index % 335 + 1, |it| it.main_pid += 1);
+            cost(&cluster)
+        };
+        let costs = Vec::from_iter((0..1100).map(change));
+        let large = costs.iter().filter(|[writes, bytes]| *writes != 1 || *bytes > 4000).count();
+        assert!((1..=5).contains(&large), "the file was replaced {large} times");
+        let bytes: u64 = costs.iter().map(|[_, bytes]| bytes).sum();
+        assert!(bytes <= 4000 * 1100, "{bytes} bytes, including the replacements");
+        assert_stored(&cluster);
+    }
+
+    #[test]
+    fn the_changes_of_several_callers_share_a_write() {
+        let dir = tempfile::tempdir().expect("made");
+        let cluster = node(dir.path(), 9);
+        (1..=8).for_each(|job| end(&cluster, job));
+        assert_eq!([cost(&cluster)[0], cost(&cluster)[0]], [1, 0]);
+        assert_stored(&cluster);
+    }
+
+    #[test]
+    fn the_previous_release_reads_the_changes() {
+        let dir = tempfile::tempdir().expect("made");
+        let cluster = node(dir.path(), 3);
+        end(&cluster, 2);
+        commit(&cluster).expect("written");
+        let (bytes, mut old) = (fs::read(dir.path().join(RECORDS)), JobTable::default());
+        for record in serde_json::from_slice::<Vec<_>>(&bytes.expect("read")).expect("an array") {
+            old.merge(record);
+        }
+        assert!(old.all().eq(cluster.state().jobs.all()));
+    }
+
+    #[test]
+    fn after_a_failed_sync_the_whole_table_is_written() {
+        let dir = tempfile::tempdir().expect("made");
+        let (cluster, path) = (node(dir.path(), 3), dir.path().join(RECORDS));
+        let spare = path.with_extension("spare");
+        // This device accepts the write, and refuses the sync.
+        for path in [&path, &spare] {
+            fs::remove_file(path).expect("removed");
+            std::os::unix::fs::symlink("/dev/null", path).expect("linked");
+        }
+        whole_from_now(dir.path());
+        end(&cluster, 2);
+        commit(&cluster).expect_err("nothing is durable");
+        assert!(!is_current(&cluster) && !dir.path().join(WHOLE_SINCE).exists());
+        fs::remove_file(spare).expect("removed");
+        commit(&cluster).expect("written");
+        assert_stored(&cluster);
+    }
+
+    #[test]
+    fn changes_and_replacements_need_no_new_space() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir_in("/dev/shm").expect("made");
+        let blocks = || -> u64 {
+            let files = fs::read_dir(dir.path()).expect("listed").flatten();
+            files.flat_map(|it| it.metadata()).map(|it| it.blocks()).sum()
+        };
+        let (cluster, allocated) = (node(dir.path(), 20), blocks());
+        for index in 0..1100 {
+            end(&cluster, index % 20 + 1);
+            commit(&cluster).expect("written");
+        }
+        assert_eq!(blocks(), allocated);
+    }
+
+    #[test]
+    fn a_forgotten_job_does_not_return_as_running() {
+        let dir = tempfile::tempdir().expect("made");
+        let cluster = node(dir.path(), 1);
+        for job in 1..300 {
+            let ended = JobRecord { state: JobState::Ended, revision: 1, ..record(job, 0) };
+            cluster.state().jobs.merge(ended);
+        }
+        assert!(cluster.job(1).is_none());
+        commit(&cluster).expect("written");
+        assert_stored(&cluster);
+    }
+
+    #[test]
+    fn a_job_whose_end_is_damaged_does_not_return_as_running() {
+        let dir = tempfile::tempdir().expect("made");
+        let cluster = node(dir.path(), 2);
+        for job in [1, 2] {
+            end(&cluster, job);
+            commit(&cluster).expect("written");
+        }
+        let mut bytes = fs::read(dir.path().join(RECORDS)).expect("read");
+        let last = bytes.iter().rposition(|byte| *byte == b'}').expect("a record");
+        bytes[last] ^= 1;
+        assert_eq!(parse(&bytes), (Vec::from_iter(cluster.job(1)), false));
+    }
 
     #[test]
     fn the_table_of_an_older_release_is_read() {
@@ -238,8 +445,10 @@ mod tests {
     fn the_last_number_is_written_only_if_no_record_has_it() {
         let (dir, mut written) = (tempfile::tempdir().expect("made"), Written::default());
         let mut stored = |job: Option<u32>, last| {
-            let records = job.map(|job| vec![record(job, 0)]);
-            put_table(dir.path(), &mut written, records.as_deref(), last).expect("written");
+            if let Some(job) = job {
+                written.records = [(job, record(job, 0))].into();
+            }
+            put_table(dir.path(), &mut written, job.as_slice(), last).expect("written");
             fs::read_to_string(dir.path().join(NUMBER_MAX)).expect("read")
         };
         assert_eq!(stored(Some(1), 1), "1");
