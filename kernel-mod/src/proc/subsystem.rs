@@ -6,10 +6,10 @@ use kapi::{
     module::Unloading,
     sysctl::Table,
     task::{
-        binfmt::{Bprm, Format, Loader},
+        binfmt::{self, Bprm, Loader},
         cpu,
         current::CurrentTask,
-        exits, park, syscall_guard,
+        exits, park, syscall_guard, Installed,
     },
     thread::KThread,
     Errno, Global, Mutex, Result,
@@ -53,9 +53,9 @@ pub(crate) static SUBSYSTEM: Subsystem = Subsystem {
 
 /// The kernel hooks that are registered while the module is loaded. They are dropped in this order.
 struct Hooks {
-    format: Option<Format>,
-    guard: Option<syscall_guard::Installed>,
-    traps: Option<cpu::Installed>,
+    format: Option<Installed<dyn Loader>>,
+    guard: Option<Installed<dyn syscall_guard::Hook>>,
+    traps: Option<Installed<dyn cpu::Hook>>,
     _counters: Table,
     _hook: exits::Hook,
     _thread: KThread,
@@ -99,9 +99,9 @@ fn load() -> Result {
     let hook = exits::Hook::new(&proc.wake)?;
     let thread = KThread::spawn(c"holon-proc", move || driver::run(proc))?;
     uncached::register();
-    let guard = Some(syscall_guard::Installed::new(&Guard)?);
-    let traps = Some(cpu::Installed::new(&Traps)?);
-    let format = Some(Format::new(&LOADER)?);
+    let guard = Some(syscall_guard::install(&Guard)?);
+    let traps = Some(cpu::install(&Traps)?);
+    let format = Some(binfmt::install(&LOADER)?);
     *hooks.lock() = Some(Hooks {
         format,
         guard,
@@ -114,7 +114,7 @@ fn load() -> Result {
 }
 
 fn unload(token: &Unloading) {
-    kapi::task::binfmt::placement(false);
+    binfmt::placement(false);
     if let Some(hooks) = HOOKS.get() {
         if let Some(mut hooks) = hooks.lock().take() {
             if let Some(format) = hooks.format.take() {

@@ -10,9 +10,8 @@ use crate::{
     errno::{to_code, Errno, Result},
     fd::file_ref::FileRef,
     global::Global,
-    module::Unloading,
     raw,
-    task::{current::CurrentTask, Task},
+    task::{current::CurrentTask, Installed, Task},
 };
 
 /// An exec in progress.
@@ -56,29 +55,13 @@ pub trait Loader: Sync {
 
 static LOADER: Global<&'static dyn Loader> = Global::new();
 
-/// The registered binary format. Dropping it unregisters it.
-pub struct Format(());
-
-impl Format {
-    /// Puts it at the head of the kernel's list.
-    pub fn new(loader: &'static dyn Loader) -> Result<Self> {
-        LOADER.set(loader)?;
-        // SAFETY: the shim's format is static and registered once.
-        Errno::check(unsafe { raw::kpi_binfmt_register() }).map(|_| Self(()))
-    }
-
-    /// Unregisters the format and forgets the loader.
-    pub fn end(self, token: &Unloading) {
-        drop(self);
-        LOADER.clear(token);
-    }
-}
-
-impl Drop for Format {
-    fn drop(&mut self) {
-        // SAFETY: registered by `new`.
-        unsafe { raw::kpi_binfmt_unregister() }
-    }
+/// Puts the binary format at the head of the kernel's list.
+pub fn install(loader: &'static dyn Loader) -> Result<Installed<dyn Loader>> {
+    // SAFETY: `Installed` calls this only while nothing is registered.
+    let register = || unsafe { raw::kpi_binfmt_register() };
+    // SAFETY: it calls this once, after a successful registration.
+    let unregister = || unsafe { raw::kpi_binfmt_unregister() };
+    Installed::new(&LOADER, loader, register, unregister)
 }
 
 /// Sets whether the loader sees the execs of all ELF binaries.

@@ -4,9 +4,8 @@ use crate::{
     base::panic::poisoned,
     errno::{Errno, Result},
     global::Global,
-    module::Unloading,
     raw,
-    task::current::CurrentTask,
+    task::{current::CurrentTask, Installed},
 };
 
 /// An invalid instruction, and what the thread's job may rely on.
@@ -28,29 +27,13 @@ fn hook() -> Option<&'static dyn Hook> {
     HOOK.get().copied().filter(|_| !poisoned())
 }
 
-/// The installed hook.
-pub struct Installed(());
-
-impl Installed {
-    /// It sees only the jobs for which [`super::JobNamespaces::set_cpu`] has been called.
-    pub fn new(hook: &'static dyn Hook) -> Result<Self> {
-        HOOK.set(hook)?;
-        // SAFETY: there is only one hook, so the notifier is not registered yet.
-        Errno::check(unsafe { raw::kpi_cpu_init() }).map(|_| Self(()))
-    }
-
-    /// Removes the hook.
-    pub fn end(self, token: &Unloading) {
-        drop(self);
-        HOOK.clear(token);
-    }
-}
-
-impl Drop for Installed {
-    fn drop(&mut self) {
-        // SAFETY: initialized by `new`.
-        unsafe { raw::kpi_cpu_fini() }
-    }
+/// Installs the hook, for the jobs for which [`super::JobNamespaces::set_cpu`] has been called.
+pub fn install(hook: &'static dyn Hook) -> Result<Installed<dyn Hook>> {
+    // SAFETY: `Installed` calls this only while nothing is registered.
+    let register = || unsafe { raw::kpi_cpu_init() };
+    // SAFETY: it calls this once, after a successful registration.
+    let unregister = || unsafe { raw::kpi_cpu_fini() };
+    Installed::new(&HOOK, hook, register, unregister)
 }
 
 /// Whether the caller's job has run on different CPUs.

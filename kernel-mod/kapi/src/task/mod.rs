@@ -9,6 +9,7 @@ pub mod exits;
 pub mod fence;
 pub mod group_stop;
 mod handle;
+mod hook;
 pub mod load;
 pub mod park;
 pub mod relatives;
@@ -20,3 +21,4 @@ pub mod usage;
 pub mod xsave;
 
 pub use handle::*;
+pub use hook::Installed;

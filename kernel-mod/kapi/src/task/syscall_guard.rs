@@ -9,9 +9,8 @@ use crate::{
     base::panic::poisoned,
     errno::{Errno, Result},
     global::Global,
-    module::Unloading,
     raw,
-    task::current::CurrentTask,
+    task::{current::CurrentTask, Installed},
 };
 
 /// The IDs of the calling process, in its own PID namespace.
@@ -79,29 +78,14 @@ pub trait Hook: Sync {
 
 static HOOK: Global<&'static dyn Hook> = Global::new();
 
-/// The installed hook.
-pub struct Installed(());
-
-impl Installed {
-    /// Installs the hook. It sees no call until [`hook_current_job`] has been called.
-    pub fn new(hook: &'static dyn Hook) -> Result<Self> {
-        HOOK.set(hook)?;
-        // SAFETY: no condition on the caller.
-        Errno::check(unsafe { raw::kpi_syscall_guard_init() }).map(|_| Self(()))
-    }
-
-    /// Removes the hook, and waits until no task is inside it.
-    pub fn end(self, token: &Unloading) {
-        drop(self);
-        HOOK.clear(token);
-    }
-}
-
-impl Drop for Installed {
-    fn drop(&mut self) {
-        // SAFETY: initialized by `new`.
-        unsafe { raw::kpi_syscall_guard_fini() }
-    }
+/// Installs the hook. It sees no call until [`hook_current_job`] has been called. Its removal waits
+/// until no task is inside it.
+pub fn install(hook: &'static dyn Hook) -> Result<Installed<dyn Hook>> {
+    // SAFETY: `Installed` calls this only while nothing is registered.
+    let register = || unsafe { raw::kpi_syscall_guard_init() };
+    // SAFETY: it calls this once, after a successful registration.
+    let unregister = || unsafe { raw::kpi_syscall_guard_fini() };
+    Installed::new(&HOOK, hook, register, unregister)
 }
 
 /// Has the hook see the calls that the caller's job makes on this node, until it has left.
