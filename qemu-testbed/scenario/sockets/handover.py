@@ -1,4 +1,4 @@
-"""A server's connections move in a few requests, and tasks outside jobs bypass the guard."""
+"""A server's connections move in a few requests, and tasks at home bypass the guard."""
 import os
 import resource
 import socket
@@ -31,6 +31,12 @@ def serve(count):
     while count and poll.poll(30_000):
         count -= echo()
     return count
+"""
+THREAD = """
+import concurrent.futures, socket
+pool = concurrent.futures.ThreadPoolExecutor(1)
+def in_thread(*call):
+    return pool.submit(*call).result()
 """
 
 
@@ -81,29 +87,55 @@ def is_traced(actor: Actor, event: str) -> bool:
         instance.rmdir()
 
 
+def gains_hook() -> None:
+    """A job that was exempt on both nodes is guarded on node2, where it listens at home."""
+    actor = job("")
+    actor(THREAD)
+    actor(f"in_thread(lambda: int(get({PROBED!r})))", 0)
+    actor.move("node2")
+    port = actor.ask("(own := in_thread(socket.create_server, ('127.0.0.1', 0))).getsockname()[1]")
+    socket.create_connection(("127.0.0.1", port), PATIENCE_S).close()
+    actor.end()
+
+
 def exemption() -> None:
     outside, guest = Actor("python3"), Actor("clusterctl run --no-balance -- python3")
-    name = f"\0handover-{os.getpid()}"
-    outside(f"import socket; door = socket.create_server({name!r}, family=socket.AF_UNIX)")
-    guest(f"import socket; link = socket.socket(socket.AF_UNIX); link.connect({name!r})")
-    outside("link = door.accept()[0]")
+    at_home = job("")
+    at_home(THREAD)
+    guest("import socket; links = []")
+    for index, actor in enumerate((outside, at_home)):
+        name = f"\0handover-{os.getpid()}-{index}"
+        actor(f"import socket; door = socket.create_server({name!r}, family=socket.AF_UNIX)")
+        guest(f"links.append(socket.socket(socket.AF_UNIX)); links[-1].connect({name!r})")
+        actor("link = door.accept()[0]")
     guest.move("node2")
-    # The proxy in this unread message keeps the probe of node1 registered.
-    guest("socket.send_fds(link, [b'.'], [(pair := socket.socketpair())[0].fileno()])", 1)
+    # The proxies in these unread messages keep the probe of node1 registered.
+    guest("pair = socket.socketpair()")
+    for index in range(2):
+        guest(f"socket.send_fds(links[{index}], [b'.'], [pair[{index}].fileno()])", 1)
 
     def becomes_exempt() -> None:
         eventually("the exemption", lambda: outside.ask(f"int(get({PROBED!r}))") == 0)
         outside("int(get('/proc/sys/holon/syscall_probe'))", 1)
 
     becomes_exempt()
-    assert int(sh(f"clusterctl run --no-balance --cwd / -- cat {PROBED}")), "a new job is exempt"
+    for option in ("--balance", "--no-balance"):
+        probed = sh(f"clusterctl run {option} --cwd / -- sh -c 'cat {PROBED}; cat {PROBED}'")
+        assert probed.split() == ["0", "0"], f"a job with {option} is probed at home"
     for event in ("sys_enter", "sys_exit"):
         assert is_traced(outside, event), f"a tracer of {event} misses an exempt task"
         becomes_exempt()
-    outside("proxy = socket.socket(fileno=socket.recv_fds(link, 1, 1)[1][0])")
+    receive = "proxy = socket.socket(fileno=socket.recv_fds(link, 1, 1)[1][0])"
+    at_home(f"in_thread(lambda: int(get({PROBED!r})))", 0)
+    at_home(receive)
+    at_home("in_thread(proxy.getsockopt, socket.SOL_SOCKET, socket.SO_DOMAIN)", socket.AF_UNIX)
+    # Only that job loses its exemption.
+    outside(f"int(get({PROBED!r}))", 0)
+    gains_hook()
+    outside(receive)
     outside("proxy.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN)", socket.AF_UNIX)
-    outside.end()
-    guest.end()
+    for actor in (outside, at_home, guest):
+        actor.end()
 
 
 handover()

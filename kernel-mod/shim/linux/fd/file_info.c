@@ -11,6 +11,7 @@
 
 #include "remote.h"
 #include "../net/socket.h"
+#include "../task/syscall_guard.h"
 
 /* The hypervisor console; its header is not installed. */
 #define HVC_MAJOR 229
@@ -34,8 +35,10 @@ int kpi_file_install(struct kpi_file *f, u32 flags)
 {
 	int fd = get_unused_fd_flags(flags);
 
-	if (fd >= 0)
-		fd_install(fd, get_file((struct file *)f));
+	if (fd < 0)
+		return fd;
+	holon_exempt_note_file((struct file *)f);
+	fd_install(fd, get_file((struct file *)f));
 	return fd;
 }
 

@@ -14,6 +14,7 @@
 #include <linux/tty.h>
 
 #include "kpi.h"
+#include "../task/syscall_guard.h"
 
 static struct file *F(struct kpi_file *f)
 {
@@ -275,6 +276,7 @@ int kpi_fd_install_at(struct kpi_file *file, u32 fd, bool cloexec)
 		put_unused_fd(got);
 		return -EBUSY;
 	}
+	holon_exempt_note_file(F(file));
 	fd_install(fd, get_file(F(file)));
 	return 0;
 }
@@ -288,8 +290,10 @@ int kpi_fd_install(struct kpi_file *file, u32 flags)
 {
 	int fd = get_unused_fd_flags(flags);
 
-	if (fd >= 0)
-		fd_install(fd, get_file(F(file)));
+	if (fd < 0)
+		return fd;
+	holon_exempt_note_file(F(file));
+	fd_install(fd, get_file(F(file)));
 	return fd;
 }
 

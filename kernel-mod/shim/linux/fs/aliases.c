@@ -31,7 +31,7 @@ struct alias_entry {
 struct kpi_aliases {
 	struct hlist_node node;
 	struct rcu_head rcu;
-	const struct pid_namespace *ns; /* only compared; the job has a reference */
+	struct pid_namespace *ns; /* the job has a reference */
 	size_t count;
 	struct alias_entry entries[];
 };
@@ -46,15 +46,24 @@ struct alias_call {
 static DEFINE_HASHTABLE(aliases_table, 6);
 static DEFINE_SPINLOCK(aliases_lock);
 
-static const struct kpi_aliases *aliases_of_caller(void)
+static const struct kpi_aliases *aliases_of(const struct pid_namespace *ns)
 {
-	const struct pid_namespace *ns = task_active_pid_ns(current);
 	struct kpi_aliases *aliases;
 
 	hash_for_each_possible_rcu(aliases_table, aliases, node, (unsigned long)ns)
 		if (aliases->ns == ns)
 			return aliases;
 	return NULL;
+}
+
+bool holon_has_aliases(const struct pid_namespace *ns)
+{
+	return aliases_of(ns);
+}
+
+static const struct kpi_aliases *aliases_of_caller(void)
+{
+	return aliases_of(task_active_pid_ns(current));
 }
 
 static int alias_compare(const void *key, const void *entry)
@@ -177,12 +186,14 @@ struct kpi_aliases *kpi_aliases_new(struct task_struct *init, const u8 *table, s
 		kvfree(aliases);
 		return NULL;
 	}
-	scoped_guard(rcu)
-		aliases->ns = task_active_pid_ns(init);
 	aliases->count = len / sizeof(struct alias_entry);
 	memcpy(aliases->entries, table, len);
+	guard(rcu)();
+	aliases->ns = task_active_pid_ns(init);
 	guard(spinlock)(&aliases_lock);
 	hash_add_rcu(aliases_table, &aliases->node, (unsigned long)aliases->ns);
+	if (aliases->ns)
+		holon_exempt_revoke(aliases->ns);
 	return aliases;
 }
 

@@ -95,6 +95,7 @@ static int proxy_attach(struct socket *sock, void *ctx, int family, u64 ino)
 
 	if (rc)
 		return rc;
+	holon_exempt_note_proxy();
 	sk = sk_alloc(&init_net, AF_UNSPEC, GFP_KERNEL_ACCOUNT, &proxy_proto, 0);
 	if (!sk) {
 		holon_syscall_hook_put();

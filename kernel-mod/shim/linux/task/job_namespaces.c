@@ -37,6 +37,7 @@ struct kpi_job {
 	const struct inode *init_program;
 	u32 number;
 	bool has_foreign_frames; /* like the hook, it holds a reference to the probe */
+	bool has_had_proxy; /* for good, because nothing reports that a job has closed its last */
 	u32 balanced;
 	u32 hook; /* written under job_table_lock */
 	u64 cpu_relies; /* 0 until the job has run on different CPUs */
@@ -58,9 +59,12 @@ static struct kpi_job *job_find(const struct pid_namespace *ns)
 	return NULL;
 }
 
-bool holon_is_job_namespace(const struct pid_namespace *ns)
+bool holon_job_needs_probe(const struct pid_namespace *ns)
 {
-	return job_find(ns);
+	const struct kpi_job *job = job_find(ns);
+
+	return job && (READ_ONCE(job->hook) || READ_ONCE(job->has_foreign_frames) ||
+		       READ_ONCE(job->cpu_hides) || READ_ONCE(job->has_had_proxy));
 }
 
 bool holon_in_job(struct task_struct *task)
@@ -111,6 +115,8 @@ bool holon_job_set_hook(u32 hook)
 	if (!job || job->hook)
 		return false;
 	WRITE_ONCE(job->hook, hook);
+	/* Within the lock, so that no other caller finds the hook before all tasks are probed. */
+	holon_exempt_revoke(job->ns);
 	return true;
 }
 
@@ -133,6 +139,7 @@ bool holon_job_set_foreign_frames(void)
 	if (!job || job->has_foreign_frames)
 		return false;
 	WRITE_ONCE(job->has_foreign_frames, true);
+	holon_exempt_revoke(job->ns);
 	return true;
 }
 
@@ -204,7 +211,11 @@ void kpi_job_set_cpu(struct kpi_job *job, u64 relies, bool hides)
 	job->pins_module = job->pins_module || try_module_get(THIS_MODULE);
 	schedule_delayed_work(&job_unpin_work, JOB_UNPIN_PERIOD);
 	WRITE_ONCE(job->cpu_relies, relies);
-	WRITE_ONCE(job->cpu_hides, hides);
+	if (hides != job->cpu_hides) {
+		WRITE_ONCE(job->cpu_hides, hides);
+		if (hides)
+			holon_exempt_revoke(job->ns);
+	}
 	if (!hides && job->hook == KPI_HOOK_HIDING) {
 		WRITE_ONCE(job->hook, KPI_HOOK_NONE);
 		holon_syscall_hook_put();
@@ -212,17 +223,28 @@ void kpi_job_set_cpu(struct kpi_job *job, u64 relies, bool hides)
 }
 
 /* A process takes its changed code, and what it has detected, into a nested PID namespace. */
-static const struct kpi_job *job_around_caller(void)
+static struct kpi_job *job_around_caller(void)
 {
 	const struct pid_namespace *ns;
 
 	for (ns = task_active_pid_ns(current); ns && ns->level; ns = ns->parent) {
-		const struct kpi_job *job = job_find(ns);
+		struct kpi_job *job = job_find(ns);
 
 		if (job)
 			return job;
 	}
 	return NULL;
+}
+
+bool holon_job_note_proxy(void)
+{
+	struct kpi_job *job;
+
+	guard(rcu)();
+	job = job_around_caller();
+	if (job)
+		holon_exempt_revoke_once(job->ns, &job->has_had_proxy);
+	return job;
 }
 
 u64 kpi_cpu_relies(void)
@@ -335,7 +357,6 @@ struct kpi_job *kpi_job_register(struct task_struct *init, struct pid_namespace 
 	task_unlock(init);
 	scoped_guard(spinlock, &job_table_lock)
 		hash_add_rcu(job_table, &job->node, (unsigned long)ns);
-	holon_exempt_revoke(ns);
 	return job;
 }
 

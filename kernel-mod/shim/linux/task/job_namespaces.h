@@ -11,7 +11,7 @@
 enum { JOB_IPC_SEM, JOB_IPC_MSG, JOB_IPC_SHM };
 
 bool holon_in_job(struct task_struct *task); /* does not sleep */
-bool holon_is_job_namespace(const struct pid_namespace *ns); /* under RCU */
+bool holon_job_needs_probe(const struct pid_namespace *ns); /* under RCU */
 /* The init of a job, or a fork of it such as a proxy or a restore helper. Does not sleep. */
 bool holon_job_is_init_or_fork(struct task_struct *process);
 u32 holon_job_number(const struct pid_namespace *ns); /* 0 if it is not a job's namespace */
@@ -20,10 +20,11 @@ u32 holon_job_balanced(struct task_struct *task); /* the number of a balanced jo
 bool holon_job_unhook_empty(void);
 void holon_job_stop_unpinning(void); /* at unload, when no job pins the module */
 
-/* These four concern the caller's job, and do not sleep. */
+/* These concern the caller's job, and do not sleep. */
 u32 holon_job_hook(void); /* KPI_HOOK_* */
 bool holon_job_set_hook(u32 hook); /* false if it has one, or is not registered */
 bool holon_job_set_foreign_frames(void); /* likewise */
+bool holon_job_note_proxy(void); /* ends its exemption from the probe; false if there is no job */
 bool holon_job_is_init_program(const struct inode *inode);
 bool holon_syscall_is_away(void); /* whether the caller is a program away from home */
 bool holon_is_helper(const struct inode *inode); /* the restore helper's program; in binfmt.c */

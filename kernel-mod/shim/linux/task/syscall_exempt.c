@@ -1,11 +1,15 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Keeps tasks outside jobs on the fast system call path while the guard's probe is registered.
+ * Keeps tasks that do not need the guard on the fast entry path while its probe is registered.
  *
  * The kernel sets SYSCALL_TRACEPOINT on every task for the first probe. A task that does not need
  * the guard clears its flag at its next call. All tracers share that flag, and the kernel neither
  * sets it again for a second one nor announces it. Kprobes therefore watch for that, and for a
- * proxy socket that is passed out of a job. Either suspends all exemptions before it takes effect.
+ * proxy socket that is passed to another process, and end the exemptions before it takes effect.
+ *
+ * Whoever gives a job a reason for the probe publishes that, and then sets the flags of its tasks
+ * under exempt_lock. A task looks for reasons under the same lock before it clears its flag, and so
+ * does a parent once its child is on the task list. Each task therefore sees the reason or is seen.
  */
 #include <linux/fdtable.h>
 #include <linux/file.h>
@@ -34,28 +38,49 @@ static unsigned long exempt_generation;
 static struct tracepoint *exempt_enter_point, *exempt_exit_point, *exempt_fork_point;
 static bool exempt_is_watching;
 
-/* Unlike holon_in_job(), this includes nested PID namespaces. */
-static bool exempt_is_within_job(struct task_struct *task)
+/* A job's nested PID namespaces count as part of it. */
+static bool exempt_job_needs_probe(struct task_struct *task)
 {
 	const struct pid_namespace *ns;
 
 	guard(rcu)();
 	for (ns = task_active_pid_ns(task); ns && ns->level; ns = ns->parent)
-		if (holon_is_job_namespace(ns))
+		if (holon_job_needs_probe(ns) || holon_has_aliases(ns))
 			return true;
 	return false;
 }
 
-void holon_exempt_revoke(struct pid_namespace *ns)
+static void exempt_revoke_locked(struct pid_namespace *ns)
 {
 	struct task_struct *process, *thread;
 
 	guard(rcu)();
-	guard(raw_spinlock)(&exempt_lock);
 	if (exempt_is_allowed)
 		for_each_process_thread(process, thread)
 			if (task_pid_nr_ns(thread, ns))
 				set_task_syscall_work(thread, SYSCALL_TRACEPOINT);
+}
+
+void holon_exempt_revoke(struct pid_namespace *ns)
+{
+	guard(raw_spinlock)(&exempt_lock);
+	exempt_revoke_locked(ns);
+}
+
+void holon_exempt_revoke_once(struct pid_namespace *ns, bool *reason)
+{
+	guard(raw_spinlock)(&exempt_lock);
+	if (*reason)
+		return;
+	WRITE_ONCE(*reason, true);
+	exempt_revoke_locked(ns);
+}
+
+void holon_exempt_probe_next_call(void)
+{
+	guard(raw_spinlock)(&exempt_lock);
+	if (exempt_is_allowed)
+		set_syscall_work(SYSCALL_TRACEPOINT);
 }
 
 void holon_exempt_suspend(void)
@@ -73,10 +98,16 @@ void holon_exempt_suspend(void)
 		set_task_syscall_work(thread, SYSCALL_TRACEPOINT);
 }
 
-void holon_exempt_note_user(void)
+void holon_exempt_note_proxy(void)
 {
-	if (!(current->flags & PF_KTHREAD) && !exempt_is_within_job(current))
+	if (!(current->flags & PF_KTHREAD) && !holon_job_note_proxy())
 		holon_exempt_suspend();
+}
+
+void holon_exempt_note_file(struct file *file)
+{
+	if (holon_proxy_socket_ctx(file))
+		holon_exempt_note_proxy();
 }
 
 static int exempt_is_proxy(const void *unused, struct file *file, unsigned int fd)
@@ -88,23 +119,24 @@ void holon_exempt_try(void)
 {
 	const unsigned long generation = smp_load_acquire(&exempt_generation);
 
-	if (!smp_load_acquire(&exempt_is_allowed) || exempt_is_within_job(current))
+	if (!smp_load_acquire(&exempt_is_allowed) || exempt_job_needs_probe(current))
 		return;
-	/* Without the suspension, each of the task's calls would repeat this search. */
+	/* Unless the proxy is noted, each of the task's calls would repeat this search. */
 	if (iterate_fd(current->files, 0, exempt_is_proxy, NULL)) {
-		holon_exempt_suspend();
+		holon_exempt_note_proxy();
 		return;
 	}
 	guard(raw_spinlock)(&exempt_lock);
-	if (exempt_is_allowed && generation == exempt_generation && !exempt_is_within_job(current))
+	if (exempt_is_allowed && generation == exempt_generation &&
+	    !exempt_job_needs_probe(current))
 		clear_syscall_work(SYSCALL_TRACEPOINT);
 }
 
-/* A child gets its parent's flag, although it may be in a job, or have missed a suspension. */
+/* A child gets its parent's flag, although it may be in another job, or have missed a change. */
 static void exempt_on_fork(void *unused, struct task_struct *child, u64 clone_flags)
 {
 	guard(raw_spinlock)(&exempt_lock);
-	if (exempt_has_guard && (!exempt_is_allowed || exempt_is_within_job(child)))
+	if (exempt_has_guard && (!exempt_is_allowed || exempt_job_needs_probe(child)))
 		set_task_syscall_work(child, SYSCALL_TRACEPOINT);
 }
 
@@ -119,8 +151,14 @@ static int exempt_on_register(struct kprobe *probe, struct pt_regs *regs)
 
 static int exempt_on_receive(struct kprobe *probe, struct pt_regs *regs)
 {
-	if (holon_proxy_socket_ctx((struct file *)regs_get_kernel_argument(regs, 0)))
-		holon_exempt_note_user();
+	holon_exempt_note_file((struct file *)regs_get_kernel_argument(regs, 0));
+	return 0;
+}
+
+/* A seccomp supervisor has chosen the descriptor. This runs in the task that gets it. */
+static int exempt_on_replace(struct kprobe *probe, struct pt_regs *regs)
+{
+	holon_exempt_note_file((struct file *)regs_get_kernel_argument(regs, 1));
 	return 0;
 }
 
@@ -129,26 +167,28 @@ static int exempt_on_rights(struct kprobe *probe, struct pt_regs *regs)
 	const struct scm_cookie *scm = (void *)regs_get_kernel_argument(regs, 1);
 
 	for (int i = 0; i < scm->fp->count; i++)
-		if (holon_proxy_socket_ctx(scm->fp->fp[i]))
-			holon_exempt_note_user();
+		holon_exempt_note_file(scm->fp->fp[i]);
 	return 0;
 }
 
 static struct exempt_watch {
 	void *function;
 	kprobe_pre_handler_t handler;
+	const char *name; /* instead of a function that is not exported */
 	struct kprobe probe;
 } exempt_watches[] = {
 	{ tracepoint_probe_register, exempt_on_register },
 	{ tracepoint_probe_register_prio, exempt_on_register },
 	{ tracepoint_probe_register_prio_may_exist, exempt_on_register },
 	{ receive_fd, exempt_on_receive },
+	{ NULL, exempt_on_replace, "receive_fd_replace" },
 	{ scm_detach_fds, exempt_on_rights },
 };
 
 /* The handlers depend on these types. Link-time optimization may inline the functions. */
 #define EXEMPT_CAN_WATCH                                                              \
 	(__same_type(receive_fd, int(struct file *, int __user *, unsigned int)) &&   \
+	 __same_type(receive_fd_replace, int(int, struct file *, unsigned int)) &&    \
 	 (__same_type(scm_detach_fds, void(struct msghdr *, struct scm_cookie *)) ||  \
 	  __same_type(scm_detach_fds, void(struct msghdr *, struct scm_cookie *, bool))) && \
 	 !IS_ENABLED(CONFIG_LTO))
@@ -173,6 +213,7 @@ static bool exempt_start_watching(void)
 	for (int i = 0; i < ARRAY_SIZE(probes); i++) {
 		probes[i] = memset(&exempt_watches[i].probe, 0, sizeof(*probes[i]));
 		probes[i]->addr = exempt_watches[i].function;
+		probes[i]->symbol_name = exempt_watches[i].name;
 		probes[i]->pre_handler = exempt_watches[i].handler;
 	}
 	if (register_kprobes(probes, ARRAY_SIZE(probes)))

@@ -3,7 +3,7 @@
  * Intercepts system calls by a probe on the sys_enter tracepoint: those of jobs that are away from
  * home or have aliases or hidden CPU features, and those that concern proxy sockets or lent
  * System V segments. A probe there puts tasks on the slow entry path, so it is registered only
- * while needed, and syscall_exempt.c takes those outside jobs off that path again.
+ * while needed, and syscall_exempt.c takes all other tasks off that path again.
  */
 #include <linux/compat.h>
 #include <linux/fdtable.h>
@@ -153,7 +153,6 @@ static void guard_on_enter(void *data, struct pt_regs *regs, long number)
 
 int holon_syscall_hook_get(void)
 {
-	holon_exempt_note_user();
 	if (atomic_inc_not_zero(&guard_users))
 		return 0;
 	guard(mutex)(&guard_mutex);

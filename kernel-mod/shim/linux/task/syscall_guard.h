@@ -8,9 +8,13 @@
 
 #include "kpi.h"
 
+struct file;
 struct pid_namespace;
 
-/* The probe is registered while anything has a reference. Only the first of these may sleep. */
+/*
+ * The probe is registered while anything has a reference. Its holder must also end the exemption of
+ * the tasks concerned. Only the first of these may sleep.
+ */
 int holon_syscall_hook_get(void);
 void holon_syscall_hook_put(void);
 bool holon_caller_is_helper(void); /* the job's init, a fork of it or a restore helper */
@@ -19,9 +23,13 @@ void holon_syscall_read(struct pt_regs *regs, struct kpi_syscall *call); /* the 
 /* In syscall_exempt.c. Only the last of these sleeps. */
 void holon_exempt_set_guard(bool has_guard); /* called while the probe is registered */
 void holon_exempt_try(void); /* spares the caller the probe, unless it may need it */
-void holon_exempt_revoke(struct pid_namespace *ns); /* which has just become a job's */
+void holon_exempt_revoke(struct pid_namespace *ns); /* whose job has just come to need it */
+/* The same for a reason that is never withdrawn, and which this sets. */
+void holon_exempt_revoke_once(struct pid_namespace *ns, bool *reason);
+void holon_exempt_probe_next_call(void); /* the caller's */
 void holon_exempt_suspend(void); /* any task may need the probe */
-void holon_exempt_note_user(void); /* the caller may need it, even outside a job */
+void holon_exempt_note_proxy(void); /* the caller is about to get a proxy socket */
+void holon_exempt_note_file(struct file *file); /* the same if this is one */
 void holon_exempt_fini(void);
 
 /* In mm/shared_memory.c. Returns whether it has completed or failed the system call. */
@@ -32,6 +40,7 @@ bool holon_shm_is_lending(void);
 void __user *holon_alias_buffer(struct pt_regs *regs, long number);
 /* Has the aliases applied to that buffer when the call has succeeded. */
 int holon_alias_result(void __user *buffer, long number);
+bool holon_has_aliases(const struct pid_namespace *ns); /* under RCU */
 
 #define SYSCALL_INSN_LEN 2
 

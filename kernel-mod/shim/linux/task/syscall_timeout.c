@@ -233,6 +233,7 @@ static void timeout_put_mark(unsigned long number, ktime_t deadline)
 		.valid_until = jiffies + TIMEOUT_MARK_LIFE,
 		.deadline = deadline,
 	};
+	holon_exempt_probe_next_call();
 }
 
 void holon_timeout_set(ktime_t deadline)
