@@ -81,6 +81,22 @@ pub(crate) fn drop_source(id: SpaceId) {
     }
 }
 
+/// Briefly leaves the link and the CPUs of both nodes to a job that is being frozen for a move.
+/// Priorities cannot do that alone, because a node receives its datagrams in one queue.
+pub(crate) fn pause_streams() {
+    if let Some(postcopy) = get().ok().filter(|it| it.sources.count() != 0) {
+        stats::STREAM_PAUSES.add(1);
+        postcopy.server.pause_streams();
+    }
+}
+
+/// Ends the pause early. Does not sleep.
+pub(crate) fn resume_streams() {
+    if let Ok(postcopy) = get() {
+        postcopy.server.resume_streams();
+    }
+}
+
 /// Waits up to `limit` until the address spaces that were released have been dropped.
 pub(crate) fn wait_for_dropped(limit: Duration) {
     if let Ok(postcopy) = get() {

@@ -2,7 +2,8 @@
 //!
 //! Requests arrive in softirq context, but reading an address space may sleep, so they are queued.
 //! The *fault thread* has a high priority and serves only faults. The *general thread* serves the
-//! stream, but also takes faults first.
+//! stream, but also takes faults first. It leaves the stream's requests in their queue during a
+//! [pause](Server::pause_streams).
 //!
 //! A thread never waits for a page that is not resident, such as one that is swapped out, since
 //! that would delay the requests of other processes. It defers that part of the request, and
@@ -10,7 +11,7 @@
 //! because the target retransmits it.
 
 use alloc::{collections::VecDeque, vec::Vec};
-use core::sync::atomic::Ordering;
+use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
     lock_class,
@@ -29,7 +30,10 @@ use vm_remote::{
 };
 
 use super::{fetch::to_core_duration, reply::ReplyBuffer, source::SourceSpace, stats, Postcopy};
-use crate::{net::now, pager::held_by};
+use crate::{
+    net::{now, timescale},
+    pager::held_by,
+};
 
 /// The fault thread and the general thread.
 pub(super) const THREADS: usize = 2;
@@ -42,6 +46,10 @@ const DEFERRED_MAX: usize = 128;
 const DEFER_TRIES: u32 = 8;
 /// The delay before the first retry of a deferred request. It doubles with each further one.
 const DEFER_DELAY: Duration = Duration::from_us(500);
+
+/// The longest pause of the streams, multiplied by the time scale. A freeze that takes longer is
+/// copying files, and would leave the processes that have already moved without their memory.
+const PAUSE_MAX: Duration = Duration::from_ms(100);
 
 pub(super) struct Request {
     pub(super) from: Slot,
@@ -68,6 +76,8 @@ pub(super) struct Server {
     queues: SpinLock<Queues>,
     fault_thread: WaitQueue,
     general_thread: WaitQueue,
+    /// The end of the latest pause of the streams.
+    paused_until_ns: AtomicU64,
 }
 
 impl Server {
@@ -81,7 +91,24 @@ impl Server {
             queues: SpinLock::new(lock_class!(c"holon-serve"), queues)?,
             fault_thread: WaitQueue::new()?,
             general_thread: WaitQueue::new()?,
+            paused_until_ns: AtomicU64::new(0),
         })
+    }
+
+    /// Serves only faults until [`Self::resume_streams`], but at most for [`PAUSE_MAX`].
+    pub(super) fn pause_streams(&self) {
+        let end = now().after(PAUSE_MAX.times(u64::from(timescale())));
+        self.paused_until_ns.store(end.as_ns(), Ordering::Relaxed);
+    }
+
+    pub(super) fn resume_streams(&self) {
+        self.paused_until_ns.store(0, Ordering::Relaxed);
+        self.general_thread.wake_all();
+    }
+
+    fn pause_end(&self) -> Option<Instant> {
+        let end = Instant::from_ns(self.paused_until_ns.load(Ordering::Relaxed));
+        Some(end).filter(|end| now() < *end)
     }
 
     /// Queues a request, unless the queue is full or it repeats an unfinished one of the stream.
@@ -160,7 +187,7 @@ fn run(
 ) {
     let server = &postcopy.server;
     while !thread::should_stop() {
-        while let Some(request) = server.pop(faults_only) {
+        while let Some(request) = server.pop(faults_only || server.pause_end().is_some()) {
             let pending =
                 PendingRequest { pages: !request.get.skipped, request, tries: 0, due: now() };
             serve_or_defer(postcopy, pending, &mut reply, &mut deferred);
@@ -171,9 +198,14 @@ fn run(
             let pending = deferred.swap_remove(at);
             serve_or_defer(postcopy, pending, &mut reply, &mut deferred);
         }
-        let next = deferred.iter().map(|pending| pending.due).min();
+        let pause_end = server.pause_end().filter(|_| !faults_only);
+        let next = deferred.iter().map(|pending| pending.due).chain(pause_end).min();
         let timeout = next.map(|next| to_core_duration(next.since(now())));
-        let ready = || thread::should_stop() || server.has_requests(faults_only);
+        let ready = || {
+            let has_resumed = pause_end.is_some() && server.pause_end().is_none();
+            let skips_streams = faults_only || pause_end.is_some();
+            thread::should_stop() || has_resumed || server.has_requests(skips_streams)
+        };
         // The loop checks all conditions again, so the reason for the wake-up does not matter.
         let _ = server.wait_queue(faults_only).wait(Mode::Idle, timeout, ready);
     }

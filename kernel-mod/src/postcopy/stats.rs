@@ -58,6 +58,9 @@ counters! {
     pub(super) static SERVED_BUSY: c"served_busy";
     /// Requests from a node other than the target of the address space.
     pub(super) static SERVE_REFUSED: c"serve_refused";
+    /// Moves of a home that froze their job while this node still kept the memory of other
+    /// processes, and so paused their streams.
+    pub(super) static STREAM_PAUSES: c"stream_pauses";
     /// Requests that were dropped because the queue was full.
     pub(super) static SERVE_DROPPED: c"serve_dropped";
 }

@@ -256,6 +256,9 @@ impl Outgoing {
         // Until now, the other processes of the group have received group signals directly.
         self.task.forget_group_signals();
         freezer.command(command);
+        if self.is_relocation() && !self.is_checkpoint {
+            address_space::resume_streams();
+        }
     }
 
     /// Ends [`Self::wait_to_proceed`] with [`Verdict::Proceed`]. Returns `false` if it is too late

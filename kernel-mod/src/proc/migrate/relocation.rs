@@ -22,6 +22,7 @@ use crate::{
         Tables,
     },
     net,
+    postcopy::address_space,
     proc::{
         dump::{
             frozen, gate,
@@ -93,6 +94,7 @@ pub(super) fn freeze_and_wait(
     outgoing: &Outgoing,
     target: Slot,
 ) -> core::result::Result<(), Failure> {
+    address_space::pause_streams();
     freeze_and_write_back(outgoing)?;
     // The daemon would take a late report for that of its next attempt.
     if outgoing.is_over() {
