@@ -69,14 +69,18 @@ impl Receiver {
     }
 
     pub(crate) fn apply(&mut self, ops: &[Op], mut blob: &[u8], digests: &Cache) -> Result<()> {
+        let mut last: Option<(Object, File)> = None;
         for op in ops {
             let mut step = || match op {
                 Op::SkipTo(number) => self.skip_to(*number),
-                Op::Create(object, kind) => self.create(*object, kind),
-                Op::SetLen(object, len) => Ok(self.open(*object)?.set_len(*len)?),
+                Op::Create(object, kind) => {
+                    last = self.create(*object, kind)?.map(|file| (*object, file));
+                    Ok(())
+                }
+                Op::SetLen(object, len) => Ok(self.reuse(&mut last, *object)?.set_len(*len)?),
                 Op::Write { object, offset, len } => {
                     let bytes = blob.split_off(..*len).context("the data is missing")?;
-                    self.write(*object, *offset, bytes)
+                    self.write(*object, self.reuse(&mut last, *object)?, *offset, bytes)
                 }
                 Op::Name(object, path) => self.name(*object, path),
                 Op::Describe(object, path, attributes) => {
@@ -124,10 +128,19 @@ impl Receiver {
             .open(self.staged(object))?)
     }
 
+    /// Opens an object, unless it is the `last` one. The steps for a file follow each other, and a
+    /// lookup costs more than writing a small file.
+    fn reuse<'a>(&self, last: &'a mut Option<(Object, File)>, object: Object) -> Result<&'a File> {
+        let file = match last.take() {
+            Some((known, file)) if known == object => file,
+            _ => self.open(object)?,
+        };
+        Ok(&last.insert((object, file)).1)
+    }
+
     /// Pages of zeros in a temporary file become holes. Otherwise the copy of a sparse file could
     /// take many times the memory of the original.
-    fn write(&self, object: Object, mut offset: u64, mut bytes: &[u8]) -> Result<()> {
-        let file = self.open(object)?;
+    fn write(&self, object: Object, file: &File, mut offset: u64, mut bytes: &[u8]) -> Result<()> {
         if !matches!(object, Object::Scratch(_) | Object::Nameless(_)) {
             return Ok(file.write_all_at(bytes, offset)?);
         }
@@ -138,11 +151,11 @@ impl Receiver {
             if is_hole {
                 let punch =
                     FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-                fallocate(&file, punch, offset.cast_signed(), len.cast_signed())?;
+                fallocate(file, punch, offset.cast_signed(), len.cast_signed())?;
             } else {
                 // Asking the job's init takes much longer than this check.
-                if !is_allocated(&file, offset, run.len()) {
-                    (self.allocate)(&file, offset, len)?;
+                if !is_allocated(file, offset, run.len()) {
+                    (self.allocate)(file, offset, len)?;
                 }
                 file.write_all_at(run, offset)?;
             }
@@ -160,10 +173,11 @@ impl Receiver {
         Ok(())
     }
 
-    fn create(&mut self, object: Object, kind: &Kind) -> Result<()> {
-        let path = self.staged(object);
+    /// Returns a regular file opened.
+    fn create(&mut self, object: Object, kind: &Kind) -> Result<Option<File>> {
+        let (path, mut file) = (self.staged(object), None);
         match kind {
-            Kind::File => drop(File::create_new(&path)?),
+            Kind::File => file = Some(File::create_new(&path)?),
             Kind::Directory => fs::create_dir(&path)?,
             Kind::Link(target) => symlink(path_of(target), &path)?,
             Kind::Special(kind, device) => {
@@ -175,7 +189,7 @@ impl Receiver {
             ensure!(found == number, "tmpfs has assigned inode number {found} instead of {number}");
             self.next_number = number + 1;
         }
-        Ok(())
+        Ok(file)
     }
 
     fn name(&self, object: Object, path: &Arg) -> Result<()> {
