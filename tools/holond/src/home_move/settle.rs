@@ -15,6 +15,7 @@ use crate::job::lifecycle::{end, failure};
 use crate::job::stdio::session::SessionOutput;
 use crate::job_files::carry::moving;
 use crate::job_files::disk_node::{self, Uptime};
+use crate::job_files::etc;
 use crate::kernel::relocation::Relocation;
 use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::rows::EventRow;
@@ -58,6 +59,7 @@ pub(crate) fn tick(it: &Arc<HomeMoves>) {
         }
     }
     target::remove_abandoned(it);
+    it.files.etc.drop_idle_snapshots(it.node.time(etc::IDLE_TIME));
 }
 
 /// The caller has the job's turn. `freeze_us` is the downtime for the event, or 0 if it is unknown.

@@ -167,9 +167,10 @@ impl Attempt<'_> {
         };
         let mut software = Provider::new(&it.files, job, to);
         let mut sender = Sender::for_move(&job.root(), &record, to, &send)?;
-        let etc = if record.files_at(to).is_portable() { etc::Version::of(job)? } else { None };
+        let has_etc = record.files_at(to).is_portable();
+        let etc = if has_etc { it.files.etc.version(job)? } else { None };
         let is_etc_sent = etc.map(|version| it.files.etc.is_sent(to, version)).unwrap_or_default();
-        self.prepare(&record, etc, &is_etc_sent, &mut sender)?;
+        self.prepare(&record, etc, &is_etc_sent, &sender)?;
         sender.send_ahead(self.provide_used(&mut software)?)?;
         let mut carried = moving::Departure::begin(&it.files, job, (&record, to), &report)?;
         kernel_state::transfer::send(&it.files, job, to, &mut sender)?;
@@ -211,14 +212,15 @@ impl Attempt<'_> {
         record: &JobRecord,
         etc: Option<etc::Version>,
         is_etc_sent: &Mutex<bool>,
-        sender: &mut Sender<'_>,
+        sender: &Sender<'_>,
     ) -> Result<(), Blocked> {
         let Self { it, job, to, .. } = *self;
         // The other moves wait for the first one's copy.
         let first = is_etc_sent.try_lock_for(it.node.time(rpc::ACTION_TIME)).filter(|it| !**it);
         let request = PrepareHome { record: record.clone(), nfs: job.nfs.clone(), etc };
         if it.files.ask_target(to, &request, &[])?.is_none() && record.files_at(to).is_portable() {
-            sender.send_configuration()?;
+            let snapshot = it.files.etc.snapshot(job)?;
+            sender.send_configuration(&snapshot)?;
         }
         if let Some(mut is_sent) = first {
             *is_sent = true;
@@ -228,8 +230,7 @@ impl Attempt<'_> {
 
     fn wait_for_quiet(&self, copied_len: u64) -> Option<Quiet<'_>> {
         let step = if copied_len > PATIENT_LEN_MAX { Duration::ZERO } else { STEP_TIME };
-        let is_serving = || self.job.device.counts().is_ok_and(|it| it.spaces > 0);
-        self.it.pacing.quiet(self.it.node.time(step), is_serving)
+        self.it.pacing.quiet(self.it.node.time(step))
     }
 
     /// Records that the home is moving, and keeps the job's processes from leaving this node.

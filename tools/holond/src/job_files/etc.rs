@@ -5,11 +5,14 @@
 //! its own, and the others mount that tmpfs too. It is mounted nowhere outside these jobs, so it
 //! goes away with the last one. Its files have their original owners and modes, and thus show each
 //! user what the original did.
+//!
+//! The old home lists `/etc` once for a series of moves, and again only after a change.
 
 use super::blocked::{Blocked, Cause};
 use super::candidate::Candidate;
+use super::copy::snapshot::Snapshot;
 use super::copy::walk::Tree;
-use crate::host::sys;
+use crate::host::{mounts, sys};
 use crate::init::portable::{below, CONFIGURATION, MOUNT_TABLE};
 use crate::job::init_handle::InitHandle;
 use crate::job::Jobs;
@@ -22,8 +25,13 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// How long a snapshot is kept for further moves, at timescale 1.
+pub(crate) const IDLE_TIME: Duration = Duration::from_secs(10);
 
 const CLONE: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC);
 
@@ -34,16 +42,8 @@ pub(crate) struct Version {
     inodes: [u64; 2],
 }
 
-impl Version {
-    /// `None` if a change may be in progress.
-    pub(crate) fn of(job: &Candidate) -> Result<Option<Self>, Blocked> {
-        let hash = Tree::of_store(&job.root(), &CONFIGURATION)
-            .and_then(|trees| trees.first().map_or(Ok(None), Tree::version))
-            .context("cannot copy its files")
-            .map_err(|error| Blocked::new(Cause::Job, error))?;
-        Ok(hash.map(|it| Self { home: job.record.home, inodes: [(it >> 64) as u64, it as u64] }))
-    }
-}
+/// A snapshot that notices changes, and the time of its last use.
+type Watched = (Arc<Snapshot>, Instant);
 
 /// Whether one of the moves in progress has sent a version to a node. It is locked during the copy.
 type IsSent = Mutex<bool>;
@@ -53,9 +53,56 @@ type IsSent = Mutex<bool>;
 pub(crate) struct Shared {
     sent: Mutex<HashMap<(u32, Version), Weak<IsSent>>>,
     users: Mutex<Vec<(Version, Weak<InitHandle>)>>,
+    /// By the device and inode number of the directory. Locked while one is taken.
+    snapshots: Mutex<HashMap<(u64, u64), Watched>>,
 }
 
 impl Shared {
+    /// The version of the `/etc` that a job sees, or `None` if a change may be in progress.
+    pub(crate) fn version(&self, job: &Candidate) -> Result<Option<Version>, Blocked> {
+        let hash = self.snapshot(job)?.version;
+        Ok(hash.map(|it| Version { home: job.record.home, inodes: [(it >> 64) as u64, it as u64] }))
+    }
+
+    /// The present entries of the `/etc` that a job sees.
+    pub(crate) fn snapshot(&self, job: &Candidate) -> Result<Arc<Snapshot>, Blocked> {
+        let take = || {
+            let root = job.root();
+            let tree = Tree::of_store(&root, &CONFIGURATION)?.pop().context("it has no /etc")?;
+            // A mount causes no event, and may be in the namespace of only some jobs.
+            let is_plain = !below(&root, "/etc").is_symlink()
+                && !has_mount_below_etc(&mounts::text_of(job.init.pid)?);
+            self.snapshot_of(&tree, is_plain, job.record.job)
+        };
+        take().context("cannot copy its files").map_err(|error| Blocked::new(Cause::Job, error))
+    }
+
+    fn snapshot_of(&self, tree: &Tree, is_plain: bool, job: u32) -> Result<Arc<Snapshot>> {
+        let take = |watches| {
+            log::info!("listing /etc for job {job}");
+            Snapshot::take(tree, watches).map(Arc::new)
+        };
+        if !is_plain || !Snapshot::can_watch(tree) {
+            return take(false);
+        }
+        let top = tree.top.metadata()?;
+        let (key, mut all) = ((top.dev(), top.ino()), self.snapshots.lock());
+        let known = all.remove(&key).map(|it| it.0).filter(|it| it.is_current());
+        let snapshot = known.map_or_else(|| take(true), Ok)?;
+        // One without a version gets it from the passing of time, which causes no event.
+        if snapshot.version.is_some() {
+            all.insert(key, (snapshot.clone(), Instant::now()));
+        }
+        Ok(snapshot)
+    }
+
+    /// Stops watching the directories that no move has used for this long.
+    pub(crate) fn drop_idle_snapshots(&self, time: Duration) {
+        if let Some(mut all) = self.snapshots.try_lock() {
+            all.retain(|_, (_, used)| used.elapsed() < time);
+        }
+    }
+
     /// The flag that the moves with this target and version have in common.
     pub(crate) fn is_sent(&self, to: u32, version: Version) -> Arc<IsSent> {
         let mut all = self.sent.lock();
@@ -85,6 +132,10 @@ impl Shared {
             in_namespace_of(init.pidfd(), clone).inspect_err(note).ok()
         })
     }
+}
+
+fn has_mount_below_etc(table: &str) -> bool {
+    table.lines().filter_map(|line| line.split(' ').nth(4)).any(|it| it.starts_with("/etc/"))
 }
 
 /// Gives this node's `/etc` to the services that release 0.2.0 has moved here with a copy.
@@ -138,6 +189,33 @@ fn in_namespace_of<T: Send>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn moves_share_a_snapshot_until_a_change() -> Result<()> {
+        let (shared, top) = (Shared::default(), tempfile::tempdir_in("/dev/shm")?);
+        let tree = Tree::new(fs::File::open(&top)?, top.path(), None);
+        let next = || shared.snapshot_of(&tree, true, 1).expect("listed");
+        let pause = |_: &Arc<Snapshot>| std::thread::sleep(Duration::from_millis(100));
+        let settled =
+            || std::iter::repeat_with(next).inspect(pause).find(|it| it.version.is_some());
+        let first = settled().context("endless")?;
+        assert!(Arc::ptr_eq(&first, &next()));
+        assert!(!Arc::ptr_eq(&first, &shared.snapshot_of(&tree, false, 1)?));
+        fs::write(top.path().join("hosts"), "")?;
+        assert_ne!(next().version, first.version);
+        let second = settled().context("endless")?;
+        shared.drop_idle_snapshots(Duration::ZERO);
+        assert_eq!(Arc::strong_count(&second), 1);
+        Ok(())
+    }
+
+    #[test]
+    fn only_a_mount_inside_etc_counts() {
+        let table =
+            |point| format!("1 0 8:1 / / rw - ext4 a rw\n2 1 8:1 /etc/x {point} rw - ext4 a rw");
+        let points = ["/etc", "/.holon/etc", "/etcd", "/etc/hosts"];
+        assert_eq!(points.map(|it| has_mount_below_etc(&table(it))), [false, false, false, true]);
+    }
 
     #[test]
     fn only_overlapping_moves_rely_on_an_earlier_copy() {

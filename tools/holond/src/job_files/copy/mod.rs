@@ -19,6 +19,7 @@ pub(crate) mod mirror;
 pub(crate) mod receive;
 pub(crate) mod scan;
 pub(crate) mod send;
+pub(crate) mod snapshot;
 pub(crate) mod stored;
 pub(crate) mod stub;
 #[cfg(test)]

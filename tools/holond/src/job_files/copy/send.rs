@@ -1,6 +1,7 @@
 //! Reads a job's files on its old home.
 
 use super::listing::next_data;
+use super::snapshot::Snapshot;
 use super::walk::{is_change, Entry, Tree};
 use super::written::{Earlier, Follower, Outlook};
 use super::{Kind, Object, Op, BLOB_LEN_MAX, CHUNK_LEN, OPS_MAX, PAGE_LEN};
@@ -15,6 +16,7 @@ use std::mem::take;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// The most inode numbers that one batch uses up.
@@ -132,10 +134,29 @@ impl<'a> Sender<'a> {
     }
 
     /// Copies `/etc`, before anything else. The job cannot write to it, so one pass is enough.
-    pub(crate) fn send_configuration(&mut self) -> Result<(), Blocked> {
-        let sent = self.configuration().and_then(|()| self.flush());
-        self.copied_bytes = 0;
-        sent.map_err(|error| self.blocked(error))
+    ///
+    /// Its many small files take both nodes about equally long, so another thread reads the next
+    /// batch while the receiver stores one.
+    pub(crate) fn send_configuration(&self, etc: &Snapshot) -> Result<(), Blocked> {
+        let (queue, batches) = mpsc::sync_channel::<(Vec<Op>, Vec<u8>, u64)>(1);
+        let (root, failed) = (self.root.as_path(), |why: &str| Blocked::new(Cause::Job, why));
+        let read = move || {
+            let enqueue = |ops: Vec<Op>, blob: &[u8], len: u64| {
+                queue.send((ops, blob.to_vec(), len)).map_err(|_| failed("the copy has failed"))
+            };
+            // It sends no log, so the job's number does not matter.
+            let mut reader = Sender::of_log(root, 0, &enqueue);
+            let result = reader.configuration(&etc.entries).and_then(|()| reader.flush());
+            result.map_err(|error| reader.blocked(error))
+        };
+        std::thread::scope(|scope| {
+            let reader = std::thread::Builder::new().spawn_scoped(scope, read);
+            let reader = reader.map_err(|it| failed(&format!("cannot create a thread: {it}")))?;
+            // A failure drops the queue, which ends the reader.
+            let sent =
+                batches.into_iter().try_for_each(|(ops, blob, len)| (self.send)(ops, &blob, len));
+            sent.and(reader.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
     }
 
     /// The first pass. `files` are compared too, so that the receiver has their digests later.
@@ -198,16 +219,15 @@ impl<'a> Sender<'a> {
         Ok(file.metadata()?.ino())
     }
 
-    fn configuration(&mut self) -> Result<()> {
+    fn configuration(&mut self, entries: &[Entry]) -> Result<()> {
         for tree in Tree::of_store(&self.root, &CONFIGURATION)? {
-            let entries = tree.entries(true)?;
-            for (index, entry) in (0..).zip(&entries).skip(1) {
+            for (index, entry) in (0..).zip(entries).skip(1) {
                 self.push(Op::Create(Object::Configuration(index), entry.kind.clone()))?;
                 if entry.kind == Kind::File {
                     self.content(Object::Configuration(index), &tree.open(entry)?)?;
                 }
             }
-            self.name(&tree, &entries, |index, _| Object::Configuration(index))?;
+            self.name(&tree, entries, |index, _| Object::Configuration(index))?;
         }
         self.push(Op::Finish)
     }

@@ -2,8 +2,10 @@
 
 use super::receive::Receiver;
 use super::send::Sender;
+use super::snapshot::Snapshot;
+use super::walk::Tree;
 use crate::cluster::record::log_path;
-use crate::init::portable::below;
+use crate::init::portable::{below, CONFIGURATION};
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::digest::Cache;
 use nix::mount::{mount, MsFlags};
@@ -43,7 +45,8 @@ fn copy(before: &'static str, between: &'static str) -> Result<u64, Blocked> {
         };
         sh(&source, before);
         let mut sender = Sender::new(&source, 3, &send)?;
-        sender.send_configuration()?;
+        let etc = Tree::of_store(&source, &CONFIGURATION).expect("there").remove(0);
+        sender.send_configuration(&Snapshot::take(&etc, false).expect("listed"))?;
         sender.send_ahead(Vec::new())?;
         let ahead = sender.copied_bytes();
         sh(&source, between);

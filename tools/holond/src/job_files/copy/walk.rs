@@ -15,10 +15,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 use xattr::FileExt;
-use xxhash_rust::xxh3::xxh3_128;
-use zerocopy::IntoBytes;
 
 /// The extended attribute that ties a file or the top of a private copy to its original. It has
 /// that inode's number and birth time, and then its own number, which exposes a `cp -a` by root.
@@ -38,6 +35,9 @@ pub(crate) struct Tree {
     pub(crate) user: Option<Account>,
     entries_max: usize,
 }
+
+/// Called with the directory and the name of each entry, before anything is read of that entry.
+type Visit<'a> = &'a dyn Fn(&File, &OsStr);
 
 pub(super) struct Entry {
     /// Relative to the top of the tree, and empty for the top itself.
@@ -94,23 +94,6 @@ impl Tree {
         }
     }
 
-    /// A hash that changes with any name, content or attribute in the tree, except access times.
-    /// `None` just after a change, which may not be over, and whose ctime the next one may share.
-    pub(crate) fn version(&self) -> Result<Option<u128>> {
-        let (now, mut all) = (UNIX_EPOCH.elapsed()?.as_secs().cast_signed(), Vec::new());
-        let entries = self.entries(true)?;
-        // Later times come from a clock that was set back.
-        let recent = now - 1..=UNIX_EPOCH.elapsed()?.as_secs().cast_signed();
-        for Entry { stat, .. } in &entries {
-            if recent.contains(&stat.st_ctime) {
-                return Ok(None);
-            }
-            all.extend([stat.st_dev, stat.st_ino].map(u64::cast_signed));
-            all.extend([stat.st_size, stat.st_ctime, stat.st_ctime_nsec]);
-        }
-        Ok(Some(xxh3_128(all.as_slice().as_bytes())))
-    }
-
     /// The bytes that its entries take on the disk. Each hard link counts.
     pub(crate) fn space(&self) -> Result<u64> {
         Ok(self.entries(false)?.iter().map(|it| it.stat.st_blocks.cast_unsigned() * 512).sum())
@@ -127,6 +110,16 @@ impl Tree {
         is_frozen: bool,
         is_closed: &dyn Fn(&Entry) -> bool,
     ) -> Result<Vec<Entry>> {
+        self.walk(is_frozen, is_closed, &|_, _| ())
+    }
+
+    /// Like [`Self::entries_except`], and visits all entries but the top.
+    pub(super) fn walk(
+        &self,
+        is_frozen: bool,
+        is_closed: &dyn Fn(&Entry) -> bool,
+        visit: Visit<'_>,
+    ) -> Result<Vec<Entry>> {
         let (place, max) = (self.place.display(), self.entries_max);
         let top = Entry { path: PathBuf::new(), kind: Kind::Directory, stat: fstat(&self.top)? };
         let (mut all, mut next) = (vec![top], 0);
@@ -135,7 +128,7 @@ impl Tree {
             if entry.kind != Kind::Directory || is_closed(entry) {
                 continue;
             }
-            match self.children(entry, is_frozen) {
+            match self.children(entry, is_frozen, visit) {
                 Err(error) if !is_frozen && is_change(&error) => {}
                 // Another program has removed the directory.
                 Err(error) if error.downcast_ref() == Some(&Errno::ENOENT) => {}
@@ -146,7 +139,7 @@ impl Tree {
         Ok(all)
     }
 
-    fn children(&self, parent: &Entry, is_frozen: bool) -> Result<Vec<Entry>> {
+    fn children(&self, parent: &Entry, is_frozen: bool, visit: Visit<'_>) -> Result<Vec<Entry>> {
         let directory = self.open(parent)?;
         let mut children = Vec::new();
         for found in Dir::from_fd(directory.try_clone()?.into())?.iter() {
@@ -159,6 +152,7 @@ impl Tree {
             if name == "." || name == ".." || is_staging(name.as_bytes()) {
                 continue;
             }
+            visit(&directory, name);
             match child(&directory, &parent.path, name) {
                 Err(error) if !is_frozen && is_change(&error) => {}
                 // Other programs go on using a shared directory such as `/tmp`.
@@ -246,23 +240,6 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_change_of_permissions_makes_another_version() {
-        let top = tempfile::tempdir().expect("a directory");
-        let file = File::create(top.path().join("secret")).expect("created");
-        let tree = Tree::new(File::open(&top).expect("there"), top.path(), None);
-        let settled = || loop {
-            match tree.version().expect("listed") {
-                Some(version) => break version,
-                None => std::thread::sleep(std::time::Duration::from_millis(100)),
-            }
-        };
-        let before = settled();
-        assert_eq!(settled(), before);
-        nix::sys::stat::fchmod(&file, nix::sys::stat::Mode::S_IRUSR).expect("changed");
-        assert_ne!(settled(), before);
-    }
 
     #[test]
     fn a_users_tree_ends_at_a_mount() {
