@@ -14,6 +14,11 @@ const SLEEPERS: &str = "pgrep -xf 'sleep 5801'";
 const RATE_MBIT: u64 = 2;
 const AHEAD: &str = "stats/frozen_bytes_ahead";
 const OVERTAKES: &str = "stats/frozen_overtakes";
+/// The number of jobs in the drain whose memory is held back.
+const HELD_JOBS: usize = 8;
+const STREAM: &str = "/proc/sys/holon/postcopy/stream";
+const STREAMED: &str = "postcopy/pages_fetched_stream";
+const PAUSES: &str = "postcopy/stream_pauses";
 
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &format!("umask 077; echo old >{SECRET}; clusterctl cordon node3"))?;
@@ -41,7 +46,41 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     ensure!(ahead == 0, "frozen jobs have waited behind {ahead} bytes of bulk data");
     has_copies(cluster, &["1 old", "3 new"])?;
     cluster.sh(1, &format!("rm {SECRET}"))?;
-    end(cluster, jobs.into_iter().chain(later))
+    end(cluster, jobs.into_iter().chain(later))?;
+    cluster.sh(2, &format!("clusterctl cordon node3 && echo 0 >{STREAM}"))?;
+    let result = leaves_memory_behind(cluster);
+    let undo = format!("echo 1 >{STREAM}; clusterctl uncordon node1 && clusterctl uncordon node3");
+    result.and(cluster.sh(2, &undo).map(drop))
+}
+
+/// Drains node1 while node2 fetches no memory in the background. Each job but the first is then
+/// frozen beside the memory of those before it.
+fn leaves_memory_behind(cluster: &Cluster) -> Result<()> {
+    let jobs = sleepers(cluster, HELD_JOBS)?;
+    let counts = || -> Result<[u64; 3]> {
+        let walks = cluster.sh(1, "journalctl -q -b -u holond -o cat | grep -c '^listing /etc'")?;
+        let streamed = counters::read(cluster, 2, STREAMED)?;
+        Ok([walks.parse()?, counters::read(cluster, 1, PAUSES)?, streamed])
+    };
+    let before = counts()?;
+    let drain = cluster.begin(2, "clusterctl drain node1")?;
+    for job in &jobs {
+        eventually(&format!("job {job} to move"), 3 * SOON, || {
+            Ok((cluster.json(2, &format!("job show {job}"))?["home"] == "node2").then_some(()))
+        })?;
+    }
+    let after = counts()?;
+    // The drain ends when nothing needs that memory any more.
+    end(cluster, jobs.into_iter())?;
+    let drained = drain.finish()?;
+    ensure!(drained.status.success(), "the drain has failed: {drained:?}");
+    let [walks, pauses, streamed] = [0, 1, 2].map(|at| after[at] - before[at]);
+    println!("{HELD_JOBS} jobs: {walks} walks of /etc, {pauses} freezes beside unfetched memory");
+    ensure!(walks == 1, "/etc was walked {walks} times");
+    ensure!(streamed == 0, "{streamed} pages were fetched in the background");
+    let waited = (HELD_JOBS as u64 - 1).saturating_sub(pauses);
+    ensure!(waited == 0, "{waited} freezes came only after the memory of the other jobs had left");
+    Ok(())
 }
 
 fn sleepers(cluster: &Cluster, count: usize) -> Result<Vec<u32>> {
