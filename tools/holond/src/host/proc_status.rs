@@ -30,6 +30,13 @@ pub(crate) fn in_job(ids: Option<&[i32]>) -> Option<u32> {
     u32::try_from(*ids?.get(1)?).ok()
 }
 
+/// The PID of a process in its job, for a caller that would have to [`read`] many for this alone.
+pub(crate) fn pid_in_job(pid: i32) -> Option<u32> {
+    let bytes = fs::read(format!("/proc/{pid}/status")).ok()?;
+    let ids = bytes.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"NSpid:"))?;
+    std::str::from_utf8(ids).ok()?.split_whitespace().nth(1)?.parse().ok()
+}
+
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;

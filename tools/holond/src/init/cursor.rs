@@ -64,9 +64,7 @@ impl Cursor {
 pub(super) fn taken() -> Vec<u32> {
     let of = |instance| cgroup::processes(instance).unwrap_or_default();
     let processes = cgroup::instances().into_iter().flat_map(of);
-    processes
-        .filter_map(|pid| proc_status::in_job(proc_status::read(pid).ok()?.nspid.as_deref()))
-        .collect()
+    processes.filter_map(proc_status::pid_in_job).collect()
 }
 
 /// Chooses a job's first PID: the candidate that is farthest from all PIDs in use. Jobs with
