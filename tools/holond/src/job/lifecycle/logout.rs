@@ -23,8 +23,9 @@ const MARKERS: &str = "/run/holon/users";
 const OPEN_TIME: Duration = Duration::from_secs(5);
 const QUEUE_TIME: Duration = Duration::from_secs(60);
 
-/// Keeps the requests to systemd in the same order as the changes of the markers.
-static CHANGING: Mutex<()> = Mutex::new(());
+/// The users who have started a job since the last reconciliation. The lock also keeps the requests
+/// to systemd in the same order as the changes of the markers.
+static RECENT: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
 
 /// Protects the files of a job that is about to start. A failure does not prevent the start.
 pub(crate) fn protect(jobs: &Jobs, record: &JobRecord) {
@@ -32,22 +33,25 @@ pub(crate) fn protect(jobs: &Jobs, record: &JobRecord) {
         return;
     }
     let uid = record.account.uid;
-    let changing = CHANGING.lock();
+    let mut recent = RECENT.lock();
+    recent.insert(uid);
     let is_opening = hold(uid);
-    drop(changing);
+    drop(recent);
     // The user may log out as soon as the job has started.
     if let Some(Err(error)) = is_opening.then(|| systemd::start(&unit(uid), OPEN_TIME)) {
         log::warn!("job {} starts before its session is open: {error:#}", record.job);
     }
 }
 
-/// Matches the sessions to the job table. This runs rarely, so a series of short jobs shares one.
+/// Matches the sessions to the job table. A series of short jobs shares one, even if this finds
+/// none of them running, because opening it makes a start wait for systemd.
 pub(crate) fn reconcile(jobs: &Jobs) {
-    let _changing = CHANGING.lock();
+    let mut recent = RECENT.lock();
     let is_here = |record: &&JobRecord| uses_files_of(record, jobs.node.own());
     let users: BTreeSet<u32> =
         jobs.cluster.state().jobs.all().filter(is_here).map(|it| it.account.uid).collect();
-    marked().filter(|uid| !users.contains(uid)).for_each(release);
+    marked().filter(|uid| !users.contains(uid) && !recent.contains(uid)).for_each(release);
+    recent.clear();
     for uid in users {
         hold(uid);
     }
