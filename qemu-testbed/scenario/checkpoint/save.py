@@ -34,7 +34,7 @@ class Job:
         eventually(word, has_said)
 
     def cgroup(self) -> Path:
-        return next(Path("/sys/fs/cgroup/user.slice").glob(f"*/holon-job-{self.number}.*"))
+        return next(Path("/sys/fs/cgroup/user.slice").rglob(f"holon-job-{self.number}.*"))
 
     def save(self, options: str = "") -> dict:
         saved = json.loads(sh(f"{CTL} checkpoint {self.number} --to {FILE} {options} -o json"))

@@ -262,8 +262,8 @@ def job_is_charged_for_handles_and_reads(s: Stage) -> None:
         sh(f"dd of={s.dir}/m/f oflag=nocache conv=notrunc,fdatasync count=0 status=none")
         eventually("the I/O controller", lambda: os.path.exists(f"{users}/io.stat"))
         other = job("node2")
-        parts = other.ask(f"os.chdir('{s.dir}/m') or get('/proc/self/cgroup').decode()").split("/")
-        memory = f"{users}/{next(it for it in parts if '.scope' in it).strip()}/memory.stat"
+        line = other.ask(f"os.chdir('{s.dir}/m') or get('/proc/self/cgroup').decode()")
+        memory = f"/sys/fs/cgroup{line.split(':')[2].strip()}/memory.stat"
         other.move("node2")
         other("None")
         slab, read = total(memory, "slab_unreclaimable"), total(f"{users}/io.stat", "rbytes")

@@ -72,10 +72,11 @@ fn init_dies_unseen(cluster: &Cluster) -> Result<()> {
         eventually(what, SOON, || Ok(cluster.sh(2, &find)?.is_empty().then_some(())))
     };
     cluster.sh(2, &format!("systemctl stop holond; kill -9 $(cat /run/holon/jobs/{job}.0.pid)"))?;
-    let cgroup = format!("find /sys/fs/cgroup -name holon-job-{job}.0.scope 2>/dev/null; true");
-    is_gone("systemd to remove the job's cgroup", cgroup)?;
+    let cgroup = format!("/sys/fs/cgroup/user.slice/*/*/holon-job-{job}.0");
+    is_gone("the job to end", format!("grep -s 'populated 1' {cgroup}/cgroup.events; true"))?;
     cluster.sh(2, "systemctl start holond")?;
     cluster.sees_up(1, cluster.len())?;
+    is_gone("the job's cgroup to be removed", format!("ls -d {cgroup} 2>/dev/null; true"))?;
     is_gone("the init's files to be removed", format!("find /run/holon/jobs -name '{job}.*'"))
 }
 

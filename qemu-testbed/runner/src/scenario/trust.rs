@@ -147,7 +147,8 @@ fn limits(cluster: &mut Cluster) -> Result<()> {
     cluster.migrate(&id, 2)?;
     let place = "cat /proc/$(pgrep -x sleep | tail -n 1)/cgroup";
     let there = cluster.sh(2, place)?;
-    ensure!(there.contains("/user-1000.slice/holon-job-"), "on node2 it is in {there}");
+    let wanted = "/user-1000.slice/holon-jobs-1000.scope/holon-job-";
+    ensure!(there.contains(wanted), "on node2 it is in {there}");
     let controllers = "cat /sys/fs/cgroup/user.slice/cgroup.controllers";
     let enabled = cluster.sh(2, controllers)?;
     ensure!(!enabled.contains("cpuset"), "a job has the kernel control processors: {enabled}");
@@ -157,8 +158,8 @@ fn limits(cluster: &mut Cluster) -> Result<()> {
     cluster.ended(1, job, SOON)?;
     for node in 1..=2 {
         cluster.sh(node, "systemctl revert user-1000.slice")?;
-        eventually("its scope to go", SOON, || {
-            let left = cluster.sh(node, "systemctl list-units --no-legend 'holon-job-*'")?;
+        eventually("its cgroup to go", SOON, || {
+            let left = cluster.sh(node, "find /sys/fs/cgroup -name 'holon-job-*'; true")?;
             Ok(left.is_empty().then_some(()))
         })?;
     }

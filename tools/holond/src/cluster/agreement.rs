@@ -37,6 +37,7 @@ pub(super) struct Agreement {
     replica: Arc<replica::Replica>,
     /// Held while the log is created.
     creating: Mutex<()>,
+    series: number::Series,
     #[cfg(test)]
     fake_entries: Mutex<u64>,
 }

@@ -162,6 +162,10 @@ pub(crate) struct JobRecord {
     /// Whether its tools count the CPUs of one node, even if it is balanced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) node_cpus: bool,
+    /// Whether all nodes knew of shared scopes when it was started. Programs remember the path of
+    /// their cgroup, which therefore has to be the same on every node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) may_share_scope: bool,
     /// Whether checkpoints and moves of its home reset the connections that leave it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) reset_connections: bool,
@@ -393,6 +397,7 @@ pub(crate) mod tests {
             login_uid: None,
             is_login: false,
             node_cpus: false,
+            may_share_scope: false,
             cpu: cpu::CpuNeeds::default(),
             reset_connections: false,
             workspace: None,

@@ -10,7 +10,7 @@ use crate::cluster::peers;
 use crate::cluster::table::store;
 use crate::cluster::Cluster;
 use crate::home_move::{returns, settle};
-use crate::host::tasks;
+use crate::host::{cgroup, tasks};
 use crate::job::lifecycle::{end, fence, logout, oom};
 use crate::job::{logs, mirror, stdio, writes};
 use crate::job_files::carry;
@@ -140,7 +140,10 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             recorder.run(&daemon.jobs, writes::tick);
         }
         if count == 1 || count.is_multiple_of(SLOW_TICKS) {
-            sessions.run(&daemon.jobs, |jobs| logout::reconcile(jobs));
+            sessions.run(&daemon.jobs, |jobs| {
+                logout::reconcile(jobs);
+                cgroup::shared::tidy();
+            });
         }
         peer_work.tick(&daemon.cluster, count, due);
         if due.capacity {

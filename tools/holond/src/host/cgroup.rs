@@ -1,8 +1,10 @@
 //! The cgroup of a job, which identifies its processes and allows killing them all at once.
 //!
-//! The cgroup is a systemd scope in the slice of the job's user, like a login session, so the
-//! user's jobs and logins share the slice's limits. systemd creates the scope, and removes it when
-//! it is empty.
+//! The cgroup is in the slice of the job's user, like a login session, so the user's jobs and
+//! logins share the slice's limits. It is either a part of the [`shared`] scope, or a systemd scope
+//! of its own, which systemd removes when it is empty.
+
+pub(crate) mod shared;
 
 use super::systemd::{self, Properties};
 use holon_api::request::Resources;
@@ -54,9 +56,14 @@ impl Instance {
     }
 }
 
-/// The name of an instance's unit in systemd.
+/// The name of an instance's unit in systemd, if it has one.
 pub(crate) fn scope(instance: Instance) -> String {
-    format!("holon-job-{instance}.scope")
+    format!("{}.scope", leaf(instance))
+}
+
+/// The name of an instance's cgroup in a shared scope.
+fn leaf(instance: Instance) -> String {
+    format!("holon-job-{instance}")
 }
 
 /// The directory of an instance's cgroup.
@@ -66,7 +73,11 @@ fn path(instance: Instance) -> PathBuf {
     const FOUND_MAX: usize = 4096;
     let known = FOUND.lock().get(&instance).cloned();
     let here = known.filter(|path| path.exists()).or_else(|| {
-        let path = slices().map(|slice| slice.join(scope(instance))).find(|path| path.exists())?;
+        let places = |slice: PathBuf| {
+            let shared = shared::in_slice(&slice).map(|it| it.join(leaf(instance)));
+            shared.into_iter().chain([slice.join(scope(instance))])
+        };
+        let path = slices().flat_map(places).find(|path| path.exists())?;
         let mut found = FOUND.lock();
         if found.len() >= FOUND_MAX {
             found.clear();
@@ -92,20 +103,23 @@ fn slices() -> impl Iterator<Item = PathBuf> {
 /// all CPUs when the first job starts and when the last one ends.
 const CONTROLLERS: [&str; 3] = ["pids", "memory", "cpu"];
 
-/// Creates an instance's cgroup, and moves the process `pid` into it.
-pub(crate) fn create(
+/// Has systemd create a scope for an instance, and move the process `pid` into it.
+pub(crate) fn create_scope(
     instance: Instance,
     uid: u32,
     limits: Resources,
     pid: u32,
     end: Instant,
 ) -> anyhow::Result<()> {
-    systemd::start_transient(&scope(instance), properties(instance, uid, limits, pid), end)
+    let mut all = properties(format!("Holon job {}", instance.job), uid, pid);
+    all.extend(limit_properties(limits));
+    systemd::start_transient(&scope(instance), all, end)
 }
 
-fn properties(instance: Instance, uid: u32, limits: Resources, pid: u32) -> Properties {
-    let mut all = vec![
-        ("Description", Value::from(format!("Holon job {}", instance.job))),
+/// The properties of every scope that contains jobs.
+fn properties(description: String, uid: u32, pid: u32) -> Properties {
+    vec![
+        ("Description", Value::from(description)),
         ("Slice", Value::from(user_slice(uid))),
         ("PIDs", Value::from(vec![pid])),
         ("CollectMode", Value::from("inactive-or-failed")),
@@ -115,7 +129,11 @@ fn properties(instance: Instance, uid: u32, limits: Resources, pid: u32) -> Prop
         // the chance to move, and before the network goes down.
         ("Before", Value::from(vec!["holond-shutdown.service"])),
         ("After", Value::from(vec!["network.target"])),
-    ];
+    ]
+}
+
+fn limit_properties(limits: Resources) -> Properties {
+    let mut all = Properties::new();
     all.extend(limits.memory_bytes.map(|bytes| ("MemoryMax", Value::U64(bytes))));
     let quota_us = limits.cpu_percent.map(|percent| u64::from(percent) * 10_000);
     all.extend(quota_us.map(|us| ("CPUQuotaPerSecUSec", Value::U64(us))));
@@ -125,9 +143,9 @@ fn properties(instance: Instance, uid: u32, limits: Resources, pid: u32) -> Prop
 /// Fails unless the calling process is in the instance's cgroup.
 pub(crate) fn check_inside(instance: Instance) -> io::Result<()> {
     let own = fs::read_to_string("/proc/self/cgroup")?;
-    match own.contains(&format!("/{}", scope(instance))) {
+    match own.split(['/', '\n']).any(|name| named(name) == Some(instance)) {
         true => Ok(()),
-        false => Err(io::Error::other(format!("this process is not in {}", scope(instance)))),
+        false => Err(io::Error::other(format!("this process is not in {}", leaf(instance)))),
     }
 }
 
@@ -172,7 +190,12 @@ pub(crate) fn processes(instance: Instance) -> io::Result<Vec<i32>> {
 
 /// The directory of an instance's cgroup, followed by those of its descendants.
 pub(crate) fn directories(instance: Instance) -> Vec<PathBuf> {
-    let (mut found, mut todo) = (Vec::new(), vec![path(instance)]);
+    tree(path(instance))
+}
+
+/// A cgroup's directory and those of its descendants, each after its parent.
+fn tree(top: PathBuf) -> Vec<PathBuf> {
+    let (mut found, mut todo) = (Vec::new(), vec![top]);
     while let Some(dir) = todo.pop() {
         let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
         let children = entries.filter(|entry| entry.file_type().is_ok_and(|it| it.is_dir()));
@@ -249,20 +272,28 @@ pub(crate) fn wait_empty(instance: Instance, time: Duration) -> bool {
     }
 }
 
-/// Removes a cgroup that an earlier release has created. Fails while it has processes.
+/// Removes an instance's cgroup, unless that is left to systemd. Fails while it has processes.
 pub(crate) fn remove(instance: Instance) -> io::Result<()> {
-    let path = PathBuf::from(OLD).join(format!("job-{instance}"));
-    let below = fs::read_dir(&path)?.flatten();
-    for entry in below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())) {
-        // A cgroup that the job made itself; a deeper tree is left to the job's owner.
-        let _ = fs::remove_dir(entry.path());
+    let path = path(instance);
+    match path.ends_with(scope(instance)) {
+        true => Ok(()),
+        false => remove_tree(&path),
     }
-    fs::remove_dir(path)
+}
+
+/// Removes a cgroup with its descendants, or none of them if any has a process.
+fn remove_tree(top: &Path) -> io::Result<()> {
+    if !fs::read_to_string(top.join("cgroup.events"))?.lines().any(|it| it == "populated 0") {
+        return Err(Errno::EBUSY.into());
+    }
+    // Most have no descendants.
+    fs::remove_dir(top).or_else(|_| tree(top.into()).iter().rev().try_for_each(fs::remove_dir))
 }
 
 /// Instances that have a cgroup here.
 pub(crate) fn instances() -> Vec<Instance> {
-    let dirs = slices().chain([OLD.into()]);
+    let with_shared = |slice: PathBuf| shared::in_slice(&slice).into_iter().chain([slice]);
+    let dirs = slices().flat_map(with_shared).chain([OLD.into()]);
     let entries = dirs.flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten());
     let mut instances: Vec<Instance> =
         entries.filter_map(|entry| named(entry.file_name().to_str()?)).collect();
@@ -272,8 +303,8 @@ pub(crate) fn instances() -> Vec<Instance> {
 
 /// The instance whose cgroup has this name.
 fn named(name: &str) -> Option<Instance> {
-    let of_scope = || name.strip_prefix("holon-job-")?.strip_suffix(".scope");
-    Instance::parse(name.strip_prefix("job-").or_else(of_scope)?)
+    let name = name.strip_suffix(".scope").unwrap_or(name);
+    Instance::parse(name.strip_prefix("holon-").unwrap_or(name).strip_prefix("job-")?)
 }
 
 /// The instances of a job, up to the run `upto`.
@@ -296,16 +327,17 @@ mod tests {
         }
         assert_eq!(named("job-12.3"), Some(instance));
         assert_eq!(named(&scope(instance)), Some(instance));
-        for name in ["user@1000.service", "session-3.scope", "cgroup.procs", "job-x"] {
+        assert_eq!(named(&leaf(instance)), Some(instance));
+        for name in ["holon-jobs-1000.scope", "session-3.scope", "cgroup.procs", "job-x"] {
             assert_eq!(named(name), None, "{name}");
         }
     }
 
     #[test]
     fn a_job_is_in_its_users_slice() {
-        let instance = Instance { job: 12, restarts: 3 };
         let limits = Resources { memory_bytes: None, cpu_percent: Some(150) };
-        let all = properties(instance, 1000, limits, 77);
+        let mut all = properties("Holon job 12".into(), 1000, 77);
+        all.extend(limit_properties(limits));
         assert!(all.contains(&("Slice", Value::from("user-1000.slice"))));
         assert!(all.contains(&("CPUQuotaPerSecUSec", Value::U64(1_500_000))));
         assert!(all.iter().all(|(name, _)| *name != "MemoryMax"));

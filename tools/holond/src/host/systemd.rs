@@ -34,6 +34,12 @@ pub(crate) fn start(unit: &str, time: Duration) -> Result<()> {
     Bus::connect(Instant::now() + time)?.run_job("StartUnit", &(unit, "replace"))
 }
 
+/// Fails unless a scope is active and not about to stop. Starting one that is has no effect, and
+/// one that has ended cannot be started again.
+pub(crate) fn check_started(scope: &str, end: Instant) -> Result<()> {
+    Bus::connect(end)?.run_job("StartUnit", &(scope, "fail"))
+}
+
 /// Calls `StartUnit` or `StopUnit`, without waiting for the unit.
 pub(crate) fn queue(method: &str, unit: &str, time: Duration) -> Result<()> {
     let mut bus = Bus::connect(Instant::now() + time)?;

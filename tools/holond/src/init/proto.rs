@@ -28,6 +28,8 @@ pub(crate) struct InitConfig {
     pub(crate) strays: Vec<u32>,
     /// The limits of the job's cgroup.
     pub(crate) resources: Resources,
+    /// Whether that cgroup is in the scope that the user's jobs share.
+    pub(crate) shares_scope: bool,
     /// Whether the job has a network namespace of its own.
     pub(crate) has_network: bool,
     /// The job's user, if the job runs in a sandbox.

@@ -203,7 +203,8 @@ fn launch(config: &InitConfig, uid: u32, end: Instant) -> Result<Vec<String>> {
         .spawn()
         .context("cannot start the job's init")?;
     let stdout = child.stdout.take().context("the job's init has no output pipe")?;
-    let created = cgroup::create(config.instance, uid, config.resources, child.id(), end);
+    let create = if config.shares_scope { cgroup::shared::create } else { cgroup::create_scope };
+    let created = create(config.instance, uid, config.resources, child.id(), end);
     let lines = created.map(|()| {
         // The child waits for this, so that everything that it creates belongs to the cgroup.
         drop(child.stdin.take());
@@ -282,7 +283,7 @@ pub(crate) fn forget_files(instance: Instance) {
     let _ = fs::remove_file(socket_path(instance));
     let _ = fs::remove_file(pid_path(instance));
     let _ = fs::remove_file(exit_path(instance));
-    // This fails while a process is still exiting, and `end` tries again later.
+    // This fails while a process is still exiting, and `cgroup::shared::tidy` tries again later.
     let _ = cgroup::remove(instance);
 }
 

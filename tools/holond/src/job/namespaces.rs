@@ -169,6 +169,7 @@ fn create(
         lead: (!is_home).then(|| clock::lead_of(read_clocks)).transpose()?.or(restored),
         strays: pids::ask(jobs, record),
         resources: record.resources,
+        shares_scope: shares_scope(record),
         has_network: !record.addresses.is_empty(),
         workspace: record.workspace.clone().map(|it| (it, account.clone())),
         sandboxed: account.sandbox.is_some().then(|| account.clone()),
@@ -193,6 +194,12 @@ fn create(
     }
     jobs.writes.begin(record, instance, init.pid, &scope(&config.view));
     Ok(init)
+}
+
+/// The route to a job's address is bound to its unit, and a tenant's slice must end with its jobs.
+fn shares_scope(record: &JobRecord) -> bool {
+    let needs_unit = record.is_service() || !record.addresses.is_empty();
+    record.may_share_scope && !needs_unit && !record.account.is_tenant
 }
 
 /// The parts of this node's disk that a job with this view can change.

@@ -103,7 +103,19 @@ impl Nodes {
     }
 
     fn number(&self, slot: u32) -> u32 {
-        number::next(&self.get(slot), Instant::now() + number::TIME)
+        number::next(&self.get(slot), Restart::Never, Instant::now() + number::TIME)
+    }
+
+    /// Allocates a number as the start of a job does.
+    fn start_job(&self, slot: u32) -> u32 {
+        let job = self.number(slot);
+        number::draw_ahead(&self.get(slot), job);
+        job
+    }
+
+    fn await_spare(&self, slot: u32, job: u32) {
+        let cluster = self.get(slot);
+        eventually("the next number", || *cluster.agreement.series.spare.lock() == Some(job));
     }
 
     /// Gives all nodes the record of a restartable job in slot 0.
@@ -130,6 +142,23 @@ fn job_numbers_survive_the_loss_of_the_leader_and_of_its_disk() {
     assert_eq!(nodes.number(leader), 5);
     nodes.power_off(third);
     assert!(nodes.number(leader) > holon_cluster_state::JOB_NUMBER_MAX, "it needs no quorum");
+}
+
+#[test]
+fn a_series_of_jobs_does_not_wait_for_the_log_and_numbers_stay_in_order() {
+    let nodes = Nodes::new();
+    assert_eq!([0, 1, 0, 0].map(|slot| nodes.start_job(slot)), [1, 2, 3, 4]);
+    nodes.await_spare(0, 5);
+    // The peers still count as up, but no message reaches them.
+    let all = nodes.running.lock().clone();
+    nodes.running.lock().retain(|slot, _| *slot == 0);
+    assert_eq!(nodes.number(0), 5);
+    *nodes.running.lock() = all;
+    number::draw_ahead(&nodes.get(0), 5);
+    nodes.await_spare(0, 6);
+    assert_eq!(nodes.start_job(1), 7);
+    sync(&nodes.get(0)).expect("applied");
+    assert_eq!([0, 1].map(|slot| nodes.start_job(slot)), [8, 9]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Starts a job on its home.
 
 use super::{end, login, logout, periodic, quota, rivals};
-use crate::cluster::agreement::number;
+use crate::cluster::agreement::{number, upgrade};
 use crate::cluster::nodes::load;
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::checkpoints::Checkpoints;
@@ -137,6 +137,7 @@ pub(crate) fn with_new_record<T>(
         });
         end::forget_logged(jobs, job, record.restarts);
     }
+    number::draw_ahead(&jobs.cluster, job);
     result
 }
 
@@ -221,6 +222,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         reset_connections: spec.reset_connections,
         // Workers start at home, where they would exceed limits that were chosen for fewer.
         node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
+        may_share_scope: false,
         cpu: Default::default(),
         service: spec.service.clone().map(Service::new).map(Box::new),
         failing: None,
@@ -233,8 +235,9 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
 fn numbered(jobs: &Arc<Jobs>, spec: &RunSpec, account: &Account) -> JobRecord {
     let end = Instant::now() + jobs.node.time(number::TIME);
     loop {
-        let job = number::next(&jobs.cluster, end);
-        let record = record(jobs, job, spec, account);
+        let job = number::next(&jobs.cluster, spec.restart, end);
+        let may_share_scope = upgrade::older_node(&jobs.cluster).is_none();
+        let record = JobRecord { may_share_scope, ..record(jobs, job, spec, account) };
         if jobs.cluster.state().jobs.merge(record.clone()) {
             return record;
         }
