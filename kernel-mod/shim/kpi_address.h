@@ -27,6 +27,7 @@ enum kpi_packet_fate {
 	KPI_PACKET_FORWARDED,
 	KPI_PACKET_REPLAYED,
 	KPI_PACKET_DROPPED,
+	KPI_PACKET_COLLECTED,
 	KPI_PACKET_FATES,
 };
 
@@ -36,6 +37,7 @@ enum kpi_gate kpi_address_gate(const struct kpi_address *address);
 /* Keeps the gate closed after that time, whatever it is set to. 0 cancels this. */
 void kpi_address_expire(struct kpi_address *address, u64 after_ns);
 void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate);
+void kpi_address_collect(struct kpi_address *address);
 void kpi_address_hold_for(struct kpi_address *address, u64 ns);
 int kpi_address_plug(struct kpi_address *address);
 void kpi_address_set_staying(struct kpi_address *address, bool is_staying);

@@ -54,11 +54,13 @@ fn load() -> Result {
     static FORWARDED: TextFn = |out| show(out, Fate::Forwarded);
     static REPLAYED: TextFn = |out| show(out, Fate::Replayed);
     static DROPPED: TextFn = |out| show(out, Fate::Dropped);
+    static COLLECTED: TextFn = |out| show(out, Fate::Collected);
     let all = [
         (c"held", &HELD),
         (c"forwarded", &FORWARDED),
         (c"replayed", &REPLAYED),
         (c"dropped", &DROPPED),
+        (c"collected", &COLLECTED),
     ];
     let all = all.map(|(name, text)| Entry { name, value: Value::Text(text) });
     COUNTERS.set(Table::new(c"holon/address", &all)?).map(|_| ())
@@ -99,6 +101,13 @@ impl JobAddress {
         self.gate.expire(None);
         self.gate.set_gate(Gate::Open);
         self.gate.announce();
+    }
+
+    /// Draws the clients' packets to this node while a restore recreates their connections.
+    pub(crate) fn collect(&self) {
+        if !self.is_here() {
+            self.gate.collect();
+        }
     }
 
     /// Gives the address up.

@@ -205,6 +205,11 @@ fn address_claim(_file: &OpenFile, arg: u64) -> Result<u64> {
     must_be_zero(&[claim.reserved])?;
     let (proc, job) = (runtime::get()?, JobId(claim.job));
     let address = job::address_of(job).ok_or(Errno::ENOENT)?;
+    let awaits_restore = |it: &Job| it.is_tandem && it.relocation == Relocation::Arriving;
+    if awaits_restore(job::lock()?.jobs.get(job)?) {
+        address.collect();
+        return Ok(0);
+    }
     // The purge takes the RTNL lock, so the tables are not locked during it.
     check_unmoved(&proc.tables.lock(), job)?;
     address.purge();

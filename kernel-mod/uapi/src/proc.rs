@@ -14,7 +14,8 @@ pub const JOB_ADD: u32 = iowr::<JobAdd>(0x40);
 /// Forgets a job; refused with EBUSY while its init lives and a process has moved or is moving.
 pub const JOB_DEL: u32 = iowr::<JobDel>(0x41);
 /// Makes a job's home answer for the job's addresses again. The caller must have made sure that no
-/// other node does. Refused with EBUSY like `JOB_DEL`.
+/// other node does. Refused with EBUSY like `JOB_DEL`. For a `JOB_TANDEM` that is still
+/// `JOB_ARRIVING`, incoming packets wait until its processes have been restored.
 pub const ADDRESS_CLAIM: u32 = iowr::<JobDel>(0x5c);
 /// Sets exec placement of this node: names of programs, capacities of nodes.
 pub const PLACE_SET: u32 = iowr::<PlaceSet>(0x42);

@@ -44,6 +44,8 @@ pub enum Fate {
     Replayed = raw::KPI_PACKET_REPLAYED,
     /// It is lost.
     Dropped = raw::KPI_PACKET_DROPPED,
+    /// It has come early because of [`Address::collect`], and has other fates too.
+    Collected = raw::KPI_PACKET_COLLECTED,
 }
 
 impl Fate {
@@ -102,6 +104,13 @@ impl Address {
     pub fn set_gate(&self, gate: Gate) {
         // SAFETY: a live address.
         unsafe { raw::kpi_address_set_gate(self.0.as_ptr(), gate as u32) }
+    }
+
+    /// Announces the address behind its closed gate, and keeps incoming packets until that opens.
+    /// No other node may answer for the address any more. Does not sleep.
+    pub fn collect(&self) {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_collect(self.0.as_ptr()) }
     }
 
     /// Keeps the gate closed after that time, whatever it is set to. `None` cancels this.

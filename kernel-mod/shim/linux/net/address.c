@@ -8,6 +8,7 @@
 #include <linux/nsproxy.h>
 #include <linux/rtnetlink.h>
 #include <net/ipv6.h>
+#include <net/ndisc.h>
 
 #include "address.h"
 
@@ -35,6 +36,7 @@ struct kpi_address {
 	u64 expiry; /* in jiffies: from then on the gate counts as closed; 0 for never */
 	bool is_fenced;
 	bool is_staying; /* no other node will open its gate during this freeze */
+	bool is_collecting; /* the gate is closed only because the sockets have yet to be restored */
 	struct holon_relay relay;
 	struct holon_plug plug;
 	struct nf_hook_ops hooks[ARRAY_SIZE(address_hook_points)];
@@ -128,6 +130,18 @@ static bool address_is_misused(const struct sock *sk)
 	       (sk->sk_type != SOCK_STREAM || sk->sk_state == TCP_SYN_SENT);
 }
 
+/* Whether an incoming packet resolves addresses. No socket of the job is needed to answer it. */
+static bool address_is_resolution(const struct sk_buff *skb, u8 family)
+{
+	const int at = skb_network_offset(skb) + sizeof(struct ipv6hdr);
+	u8 type;
+
+	if (family != NFPROTO_IPV6)
+		return family == NFPROTO_ARP;
+	return ipv6_hdr(skb)->nexthdr == IPPROTO_ICMPV6 && !skb_copy_bits(skb, at, &type, 1) &&
+	       (type == NDISC_NEIGHBOUR_SOLICITATION || type == NDISC_NEIGHBOUR_ADVERTISEMENT);
+}
+
 static unsigned int address_incoming(void *data, struct sk_buff *skb,
 				     const struct nf_hook_state *state)
 {
@@ -138,6 +152,12 @@ static unsigned int address_incoming(void *data, struct sk_buff *skb,
 
 	if (gate != KPI_GATE_CLOSED)
 		return holon_relay_passes(&address->relay, skb, must_wait) ? NF_ACCEPT : NF_STOLEN;
+	if (READ_ONCE(address->is_collecting)) {
+		/* A client whose probes got no answer would find the address unreachable. */
+		if (address_is_resolution(skb, state->pf))
+			return NF_ACCEPT;
+		holon_relay_count(skb, KPI_PACKET_COLLECTED);
+	}
 	/* The gate may just have closed, or be about to open. */
 	smp_rmb();
 	holon_relay_take(&address->relay, skb, was_relaying || READ_ONCE(address->relay.is_active));
@@ -157,8 +177,8 @@ static unsigned int address_outgoing(void *data, struct sk_buff *skb,
 	if (kpi_address_gate(address) != KPI_GATE_CLOSED)
 		return NF_ACCEPT;
 	/* Packets that are released during the next freeze have to find their neighbour. */
-	if (READ_ONCE(address->is_staying) && !address_is_fenced(address) &&
-	    holon_is_link_control(skb, state))
+	if ((READ_ONCE(address->is_staying) || READ_ONCE(address->is_collecting)) &&
+	    !address_is_fenced(address) && holon_is_link_control(skb, state))
 		return NF_ACCEPT;
 	if (state->pf != NFPROTO_ARP && address_is_misused(state->sk))
 		return NF_DROP_ERR(-ECONNREFUSED);
@@ -189,8 +209,16 @@ void kpi_address_set_gate(struct kpi_address *address, enum kpi_gate gate)
 	if (gate != KPI_GATE_OPEN && READ_ONCE(address->gate) == KPI_GATE_OPEN)
 		holon_relay_start(&address->relay);
 	smp_store_mb(address->gate, gate);
+	WRITE_ONCE(address->is_collecting, false);
 	if (gate == KPI_GATE_OPEN)
 		holon_relay_stop(&address->relay);
+}
+
+void kpi_address_collect(struct kpi_address *address)
+{
+	holon_relay_start(&address->relay);
+	WRITE_ONCE(address->is_collecting, true);
+	kpi_address_announce(address);
 }
 
 void kpi_address_hold_for(struct kpi_address *address, u64 ns)
@@ -503,6 +531,8 @@ void kpi_address_unload(void)
 
 void kpi_address_free(struct kpi_address *address)
 {
+	/* After a failed restore, another node is about to announce the address. */
+	WRITE_ONCE(address->is_collecting, false);
 	queue_work(system_long_wq, &address->release);
 }
 

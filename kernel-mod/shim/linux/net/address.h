@@ -126,6 +126,7 @@ void holon_relay_stop_after(struct holon_relay *relay, unsigned long delay); /* 
 /* Waits until the relay has stopped, or until holon_relay_unload(). */
 void holon_relay_wait(struct holon_relay *relay);
 void holon_relay_unload(void);
+void holon_relay_count(const struct sk_buff *skb, enum kpi_packet_fate fate);
 /* Consumes a packet that has reached a closed gate. */
 void holon_relay_take(struct holon_relay *relay, struct sk_buff *skb, bool keeps);
 /* Whether a packet can pass a gate that is not closed. If not, it is consumed. */

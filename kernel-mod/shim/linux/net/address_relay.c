@@ -36,7 +36,7 @@ static bool relay_is_counted(const struct sk_buff *skb)
 	return skb->pkt_type == PACKET_HOST && skb->protocol != htons(ETH_P_ARP);
 }
 
-static void relay_count(const struct sk_buff *skb, enum kpi_packet_fate fate)
+void holon_relay_count(const struct sk_buff *skb, enum kpi_packet_fate fate)
 {
 	if (relay_is_counted(skb))
 		atomic64_inc(&relay_counts[fate]);
@@ -44,7 +44,7 @@ static void relay_count(const struct sk_buff *skb, enum kpi_packet_fate fate)
 
 static void relay_drop(struct sk_buff *skb)
 {
-	relay_count(skb, KPI_PACKET_DROPPED);
+	holon_relay_count(skb, KPI_PACKET_DROPPED);
 	kfree_skb(skb);
 }
 
@@ -144,7 +144,7 @@ static void relay_hold(struct holon_relay *relay, struct sk_buff *skb)
 							 RELAY_BROADCAST_BYTES_MAX;
 
 	if (skb->mark != RELAY_MARK)
-		relay_count(skb, KPI_PACKET_HELD);
+		holon_relay_count(skb, KPI_PACKET_HELD);
 	skb->mark = 0;
 	skb->skb_iif = skb->dev->ifindex;
 	skb_orphan(skb);
@@ -165,7 +165,7 @@ bool holon_relay_passes(struct holon_relay *relay, struct sk_buff *skb, bool mus
 		return false;
 	}
 	if (is_replayed) {
-		relay_count(skb, KPI_PACKET_REPLAYED);
+		holon_relay_count(skb, KPI_PACKET_REPLAYED);
 		skb->mark = 0;
 	}
 	return true;

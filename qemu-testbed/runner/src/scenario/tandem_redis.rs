@@ -3,8 +3,9 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::counters;
 use crate::support::ledger::{is_protected, is_protected_in};
-use crate::support::redis::{Redis, CLIENT_NODE};
+use crate::support::redis::{Redis, CLIENT_NODE, FOUR};
 
 const DAEMONIZED_ADDRESS: &str = "10.77.0.124";
 
@@ -20,8 +21,10 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     redis.answers(cluster, 2).context("after a restart of the daemon")?;
 
     let daemonized = write_to_daemonized(cluster)?;
-    cluster.kill(1)?;
-    let row = is_protected(cluster, CLIENT_NODE, job, |row| row["home"] != "node1")?;
+    let row = collects_packets(cluster, |cluster| {
+        cluster.kill(1)?;
+        is_protected(cluster, CLIENT_NODE, job, |row| row["home"] != "node1")
+    })?;
     ensure!(row["restarts"] == 1, "it was not restored exactly once: {row}");
     redis.answers(cluster, 2).context("after the power cut")?;
     println!("the connections have survived the power cut");
@@ -38,6 +41,29 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     }
     redis.finish(cluster)?;
     cluster.start(1)
+}
+
+/// Checks that the new home gets the server's packets before the server is restored. The clients
+/// retransmit too seldom to show that, so both candidates send datagrams.
+fn collects_packets<T>(
+    cluster: &mut Cluster,
+    takeover: impl FnOnce(&mut Cluster) -> Result<T>,
+) -> Result<T> {
+    let total = |cluster: &Cluster| -> Result<u64> {
+        [2, 3].into_iter().map(|node| counters::read(cluster, node, "address/collected")).sum()
+    };
+    let before = total(cluster)?;
+    let knock = format!("while :; do echo >/dev/udp/{FOUR}/9; sleep 0.2; done");
+    for node in [2, 3] {
+        cluster.sh(node, &format!("systemd-run --collect --unit knock bash -c '{knock}'"))?;
+    }
+    let result = takeover(cluster);
+    for node in [2, 3] {
+        cluster.sh(node, "systemctl stop knock")?;
+    }
+    let value = result?;
+    ensure!(total(cluster)? > before, "no packet has reached the new home during the restore");
+    Ok(value)
 }
 
 /// Starts a server on node1 whose command exits at once, and has it acknowledge five writes.

@@ -7,7 +7,7 @@ use crate::place;
 
 /// The node of the clients. The server starts on node1.
 pub(crate) const CLIENT_NODE: usize = 3;
-const FOUR: &str = "10.77.0.125";
+pub(crate) const FOUR: &str = "10.77.0.125";
 const SIX: &str = "fd77::125";
 /// A node cannot reach the addresses of its own jobs, so the clients are a job with addresses too.
 const CLIENT: &str = "--addr 10.77.0.126/24 --addr fd77::126/64 -- python3 -S /var/tmp/counters.py";

@@ -171,6 +171,7 @@ fn run(
         saved.processes.set_job(job)?;
         let record = describe(it, &saved, record)?;
         let init = create_namespaces(it, &saved, &record, progress)?;
+        collect_packets(it, &record);
         fill(it, &saved, &record, &init, progress)?;
         ensure!(it.cluster.job(job).is_some_and(|now| is_starting(&now, &record)), ENDED);
         saved.processes.start(device(it)?, saved.reader, &record.account, progress)?;
@@ -238,6 +239,17 @@ fn create_namespaces(
     view.copies.iter().try_for_each(|copies| saved.software.install(saved.reader, copies))?;
     let lead = saved.processes.clock_lead();
     namespaces::create_for_restore(&it.jobs, record, View::Portable(view), lead)
+}
+
+/// Has the retransmissions of a tandem job's clients wait here. Their pauses double, so a client
+/// whose packet is lost during the restore would be silent for as long again as the whole outage.
+fn collect_packets(it: &Checkpoints, record: &JobRecord) {
+    if !record.checkpoints.tandem || record.addresses.is_empty() {
+        return;
+    }
+    if let Err(error) = device(it).and_then(|device| Ok(device.address_claim(record.job)?)) {
+        log::warn!("job {} misses its packets until it is restored: {error:#}", record.job);
+    }
 }
 
 /// Recreates everything that the processes are going to open.
