@@ -193,6 +193,9 @@ pub struct JobRow {
     /// The interval of its periodic checkpoints, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checkpoint_every_ms: Option<u64>,
+    /// The actual interval while its checkpoints take too long for that one, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checkpoint_stretched_ms: Option<u64>,
     /// Whether `job logs` returns its output only once a checkpoint has it.
     #[serde(skip_serializing_if = "is_default")]
     pub hold_output: bool,

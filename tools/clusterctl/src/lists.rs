@@ -185,6 +185,9 @@ fn checkpoints(row: &JobRow) -> String {
             None => row.may_leave.then(|| "  may leave for a lender\n".into()),
         },
         row.checkpoint_every_ms.map(|ms| format!("  checkpoints every {}\n", text::period(ms))),
+        row.checkpoint_stretched_ms.map(|ms| {
+            format!("  stretched to every {}, because they take too long\n", text::period(ms))
+        }),
         row.tandem.then(|| "  in tandem: each reply waits for a checkpoint\n".into()),
         row.checkpoint.as_ref().map(|last| format!("  checkpoint {}\n", checkpoint(last))),
         row.checkpoint_failure.as_ref().map(|it| {

@@ -104,7 +104,8 @@ pub struct RunArgs {
     /// Save the job at this interval (for example 5m), so that it survives the loss of any one node
     ///
     /// The job continues from its last checkpoint, with its files as they were then. This implies
-    /// --portable, and needs three nodes.
+    /// --portable, and needs three nodes. If a checkpoint takes over half the interval, they become
+    /// less frequent, as `job show` reports.
     #[arg(long, value_name = "TIME", value_parser = period_ms, help_heading = MOVING)]
     pub checkpoint_every: Option<u64>,
     /// Let `job logs` show output only once a checkpoint has it, so that a crash repeats nothing

@@ -329,6 +329,7 @@ impl JobRecord {
             addresses: self.addresses.clone(),
             terminal: self.has_terminal,
             checkpoint_every_ms: self.checkpoints.every_ms,
+            checkpoint_stretched_ms: self.checkpoints.stretched_ms,
             checkpoint: self.checkpoints.last.as_ref().map(|last| last.row(config)),
             checkpoint_failure: self.checkpoint_failure().map(Failing::row),
             hold_output: self.checkpoints.hold_output,

@@ -6,7 +6,7 @@ use crate::checkpoint::save;
 use crate::checkpoint::Checkpoints;
 use crate::cluster::failover::takeover;
 use crate::cluster::nodes::code;
-use crate::cluster::record::checkpoints::{unsuitable_replica, Stored, NODES_MIN};
+use crate::cluster::record::checkpoints::{self, unsuitable_replica, Stored, COPIES, NODES_MIN};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::tasks;
 use crate::job::logs::held;
@@ -25,10 +25,12 @@ const CHECK_TIME: Duration = Duration::from_secs(15);
 const SCRUB_FACTOR: u32 = 200;
 /// The pause after a failed checkpoint. It doubles with each failure, up to the job's interval.
 const RETRY_TIME: Duration = Duration::from_secs(1);
-/// The least pause after a checkpoint of a tandem job that has no output, as a multiple of the time
-/// that it took.
+/// The pause after a checkpoint that is too slow for its interval, and the least one for a tandem
+/// job that has no output, as a multiple of the time that it took.
 const REST_FACTOR: u32 = 3;
-/// How often such a job is checked for output.
+/// The longest pause after a slow checkpoint, in intervals.
+const REST_INTERVALS_MAX: u32 = 10;
+/// How often a tandem job is checked for output.
 const POLL_TIME: Duration = Duration::from_millis(4);
 /// The same if it has no address, so that no reply can be waiting. Each check preempts the job.
 const LOG_POLL_TIME: Duration = Duration::from_millis(50);
@@ -232,6 +234,7 @@ pub(super) fn store_now(
 ) -> Result<Stored, Blocked> {
     let (record, began) = (running(it, job)?, Instant::now());
     work.follow(&record);
+    let is_first = work.chain.is_none();
     let stored = commit::store(&it.cluster, &record, work, progress, |chain| {
         let options = save::Options {
             audience: Audience::Cluster,
@@ -241,11 +244,13 @@ pub(super) fn store_now(
         };
         save::take(it, job, &mut chain.writer, &mut chain.memo, options, progress)
     })?;
-    // The job gets time to run even if a checkpoint takes longer than the interval.
-    let interval = record.checkpoints.interval().unwrap_or_default();
-    let least =
-        if record.checkpoints.tandem { began.elapsed() * REST_FACTOR } else { interval / 2 };
-    work.next_checkpoint = Timer::after(interval.saturating_sub(began.elapsed()).max(least));
+    // The first one is complete, and one without a replica may have waited for a node.
+    let is_typical = !is_first && stored.holders.len() >= COPIES;
+    let (pause, stretched_ms) = schedule(&record.checkpoints, began.elapsed(), is_typical);
+    work.next_checkpoint = Timer::after(pause);
+    if stretched_ms != record.checkpoints.stretched_ms {
+        it.cluster.change_job(job, |record| record.checkpoints.stretched_ms = stretched_ms);
+    }
     let has_recovered = std::mem::take(&mut work.failures) != 0;
     if record.failing.is_some() {
         it.cluster.change_job(job, |record| record.failing = None);
@@ -256,19 +261,47 @@ pub(super) fn store_now(
     {
         return Ok(stored);
     }
+    let stretch = stretched_ms.map(|ms| format!("; interval stretched to {} s", ms / 1000));
     let replica = stored.holders.iter().find(|slot| **slot != it.node.own());
     it.node.note(EventRow {
         kind: EventKind::CheckpointStored.into(),
         job: Some(job),
         from: Some(it.node.name().into()),
         to: replica.map(|slot| it.node.config.name(*slot)),
-        reason: Some(format!("checkpoint {}", stored.number)),
+        reason: Some(format!("checkpoint {}{}", stored.number, stretch.unwrap_or_default())),
         freeze_us: Some(stored.pause_us),
         total_us: Some(stored.total_us),
         new_bytes: Some(stored.new_bytes),
         ..EventRow::default()
     });
     Ok(stored)
+}
+
+/// The pause after a checkpoint that `took` so long, and the resulting interval in milliseconds if
+/// that is longer than the user has asked for.
+///
+/// The interval is kept as long as the job runs undisturbed for half of it. Beyond that, the pause
+/// grows with the cost, or the job would hardly advance. Readers of held output would wait longer
+/// by as much, so such a job pauses for only half its interval.
+fn schedule(
+    of: &checkpoints::Checkpoints,
+    took: Duration,
+    is_typical: bool,
+) -> (Duration, Option<u64>) {
+    let interval = of.interval().unwrap_or_default();
+    let (left, rest) = (interval.saturating_sub(took), took * REST_FACTOR);
+    if of.tandem {
+        return (left.max(rest), None);
+    }
+    if of.every_ms.is_none() || took <= left {
+        return (left, None);
+    }
+    let pause = match is_typical && !of.hold_output {
+        true => rest.min(interval * REST_INTERVALS_MAX),
+        false => interval / 2,
+    };
+    let period = Duration::from_secs((took + pause).as_secs());
+    (pause, (period > interval).then(|| period.as_secs() * 1000))
 }
 
 /// Removes the files that no job needs, and forgets the jobs that have left.
@@ -283,5 +316,27 @@ pub(crate) fn sweep(it: &Arc<Checkpoints>) {
         if disk::is_garbage(it.cluster.job(job).as_ref(), it.node.own(), file, idle) {
             disk::cut(&it.node, job, file, 0);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_interval_that_cannot_be_kept_is_stretched() {
+        let plain = checkpoints::Checkpoints { every_ms: Some(30_000), ..Default::default() };
+        let after = |of: &checkpoints::Checkpoints, seconds, is_typical| {
+            let (pause, stretched_ms) = schedule(of, Duration::from_secs(seconds), is_typical);
+            (pause.as_secs(), stretched_ms.map(|ms| ms / 1000))
+        };
+        let pauses = [2, 15, 20, 200].map(|seconds| after(&plain, seconds, true));
+        assert_eq!(pauses, [(28, None), (15, None), (60, Some(80)), (300, Some(500))]);
+        assert_eq!(after(&plain, 20, false), (15, Some(35)));
+        let held = checkpoints::Checkpoints { hold_output: true, ..plain };
+        assert_eq!(after(&held, 20, true), (15, Some(35)));
+        let tandem = checkpoints::Checkpoints { tandem: true, ..held };
+        assert_eq!(after(&tandem, 20, true), (60, None));
+        assert_eq!(after(&Default::default(), 20, true), (0, None));
     }
 }

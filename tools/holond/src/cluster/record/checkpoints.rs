@@ -30,6 +30,9 @@ const WHY_LEN_MAX: usize = 1024;
 pub(crate) struct Checkpoints {
     /// The interval of `--checkpoint-every`.
     pub(crate) every_ms: Option<u64>,
+    /// The actual interval while checkpoints take too long for that one. Release 0.2.0 drops this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stretched_ms: Option<u64>,
     /// Whether readers get only the `released` part of its log.
     pub(crate) hold_output: bool,
     /// Whether its packets are held too, and waiting output causes a checkpoint.
@@ -343,7 +346,8 @@ pub(crate) fn unprotected(state: &State, config: &Config, job: &JobRecord) -> Op
     // A checkpoint can take longer than a short interval.
     let period = interval.saturating_add(Duration::from_micros(last.total_us));
     let count = if job.checkpoints.tandem { TANDEM_OVERDUE_INTERVALS } else { OVERDUE_INTERVALS };
-    let is_overdue = age(&last.taken) > period.saturating_mul(count);
+    let stretched = Duration::from_millis(job.checkpoints.stretched_ms.unwrap_or(0));
+    let is_overdue = age(&last.taken) > period.saturating_mul(count).max(stretched * 2);
     match last.holders.iter().filter(|slot| is_up(**slot)).count() {
         0 => Some(Unprotected::NoCopy),
         _ if job.state == JobState::Fenced || !is_up(job.home) => Some(Unprotected::Waiting),
