@@ -33,6 +33,7 @@ pub(crate) struct Jobs {
     /// Held while a login looks for its job or creates it.
     pub(super) login_turns: crate::host::turns::Turns,
     pub(super) mirror: mirror::Mirror,
+    pub(super) pids: super::pids::History,
     pub(crate) checks: super::checks::Checks,
     supervisor: OnceLock<Arc<dyn Supervisor>>,
     pub(super) fences: fence::Fences,
@@ -60,6 +61,7 @@ impl Jobs {
             deliver_results: Default::default(),
             login_turns: Default::default(),
             mirror: mirror::Mirror::default(),
+            pids: Default::default(),
             checks: Default::default(),
             supervisor: OnceLock::new(),
             fences: Default::default(),

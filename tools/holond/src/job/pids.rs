@@ -2,32 +2,89 @@
 //!
 //! Migrated descendants and threads leave no surrogate, so a newly created init must ask the peers
 //! to avoid allocating their PIDs again.
+//!
+//! Asking all of them would cost a job that spreads to n nodes n² requests, although a node's first
+//! init for a run has nothing to avoid. A daemon remembers its own inits, but not those of earlier
+//! daemons in its slot. The home therefore notes which daemons it knew when the run began. One that
+//! is among them, and has not had the job, needs only that confirmation. In any doubt, such as
+//! after a restart of either daemon, all peers are asked.
 
-use super::requests::ListPids;
+use super::requests::{ListPids, PrecedesRun};
 use super::Jobs;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::cgroup::{self, Instance};
 use crate::host::proc_status;
 use holon_api::id::{pid_range, SLOTS_MAX};
+use parking_lot::Mutex;
 use procfs::process::Status;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The timeout of the query. It must fit into the 2 s that a placed exec waits for its target.
+/// The timeout of each query. Two must fit into the 2 s that a placed exec waits for its target.
 const ASK_TIME: Duration = Duration::from_millis(500);
 /// Only one PID is reported for each block of this size, because the init gets them all in one
 /// argument.
 const BLOCK: u32 = 64;
+/// The most jobs that [`Hosted`] remembers singly.
+const HOSTED_MAX: usize = 4096;
 
-/// Asks all peers at once. A node cannot know whether the job ran on it before its last boot.
+/// What this daemon knows about the nodes that can have allocated PIDs of a job.
+#[derive(Default)]
+pub(super) struct History {
+    hosted: Mutex<Hosted>,
+    /// For the runs that began here without any PIDs, the life of each peer's daemon at that time.
+    witnesses: Mutex<BTreeMap<Instance, BTreeMap<u32, u64>>>,
+}
+
+/// The jobs for which this daemon may have created an init.
+#[derive(Default)]
+struct Hosted {
+    jobs: BTreeSet<u32>,
+    /// All jobs up to this number count as well.
+    floor: Option<u32>,
+}
+
+impl Hosted {
+    /// Adds a job, and returns whether it is certainly new.
+    fn insert(&mut self, job: u32) -> bool {
+        let is_new = Some(job) > self.floor && self.jobs.insert(job);
+        if self.jobs.len() > HOSTED_MAX {
+            self.floor = self.jobs.pop_first();
+        }
+        is_new
+    }
+}
+
+/// Called on the home after [`ask`], before a run's command is started. It must not be called for a
+/// run that is restored or arrives, because that brings PIDs of any slot with it.
+pub(super) fn note_fresh_run(jobs: &Jobs, instance: Instance) {
+    let (lives, present) = (jobs.cluster.state().lives.clone(), jobs.inits.jobs());
+    let mut witnesses = jobs.pids.witnesses.lock();
+    witnesses.retain(|run, _| present.contains(&run.job));
+    witnesses.insert(instance, lives);
+}
+
+/// Whether the daemon with this life is known to have run in `slot` before the run had any PID.
+pub(super) fn precedes(jobs: &Jobs, instance: Instance, slot: u32, life: u64) -> bool {
+    jobs.pids.witnesses.lock().get(&instance).is_some_and(|lives| lives.get(&slot) == Some(&life))
+}
+
+/// The PIDs that a new init of a job has to avoid. Called before each init is created.
 pub(crate) fn ask(jobs: &Arc<Jobs>, record: &JobRecord) -> Vec<u32> {
+    let is_new = jobs.pids.hosted.lock().insert(record.job);
+    jobs.pids.witnesses.lock().retain(|run, _| run.job != record.job);
     // A run ends with the init on its home, so a new init there has no earlier PIDs to avoid.
     if record.home == jobs.node.own() || record.state == JobState::Starting {
         return Vec::new();
     }
     let (instance, slot) =
         (Instance { job: record.job, restarts: record.restarts }, jobs.node.own());
+    let request = PrecedesRun { instance, life: jobs.node.life };
+    if is_new && matches!(jobs.cluster.call(record.home, &request, ASK_TIME), Ok(true)) {
+        return Vec::new();
+    }
     let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
     let mut all = Vec::new();
     for (peer, answer) in jobs.cluster.call_each(&peers, &ListPids { instance, slot }, ASK_TIME) {
@@ -71,6 +128,103 @@ fn thinned(mut numbers: Vec<u32>, slot: u32) -> Vec<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::tests::record;
+    use crate::daemon::tests::daemon_in;
+    use crate::rpc::{CallError, Envelope, Request};
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    const RUN: Instance = Instance { job: 7, restarts: 0 };
+
+    /// A daemon in a cluster of 64 nodes, in which node 0 is the job's home.
+    struct Guest {
+        jobs: Arc<Jobs>,
+        requests: Arc<AtomicUsize>,
+    }
+
+    impl Guest {
+        /// `home` answers for node 0, and every other peer reports the first PID of `slot`.
+        fn new(
+            slot: u32,
+            home: impl Fn(&[u8]) -> Result<Vec<u8>, CallError> + Send + Sync + 'static,
+        ) -> Self {
+            let jobs = daemon_in(SLOTS_MAX, slot).jobs.clone();
+            let requests = Arc::new(AtomicUsize::new(0));
+            let count = requests.clone();
+            let answer = move |peer: u32, request: &[u8], _: &[u8]| {
+                count.fetch_add(1, Ordering::Relaxed);
+                match peer {
+                    0 => home(request),
+                    _ => Ok(serde_json::json!({ "Ok": [pid_range(slot).0] }).to_string().into()),
+                }
+            };
+            assert!(jobs.cluster.fake_peers.set(Box::new(answer)).is_ok());
+            jobs.cluster.state().up.extend((0..SLOTS_MAX).filter(|peer| *peer != slot));
+            Self { jobs, requests }
+        }
+
+        /// A daemon that has greeted `home`.
+        fn of(home: &Arc<Jobs>, slot: u32) -> Self {
+            let cluster = home.cluster.clone();
+            let guest = Self::new(slot, move |request| {
+                Ok(cluster.handlers.handle(request, Envelope { from: slot, blob: Vec::new() }))
+            });
+            home.cluster.state().lives.insert(slot, guest.jobs.node.life);
+            guest
+        }
+
+        /// Whether a new init learns of the PID that the other nodes use.
+        fn finds_stray(&self) -> bool {
+            ask(&self.jobs, &record(RUN.job, 0)) == [pid_range(self.jobs.node.own()).0]
+        }
+    }
+
+    fn home() -> Arc<Jobs> {
+        daemon_in(SLOTS_MAX, 0).jobs.clone()
+    }
+
+    #[test]
+    fn a_job_spreads_to_64_nodes_with_one_request_from_each() {
+        let home = home();
+        let guests: Vec<Guest> = (1..SLOTS_MAX).map(|slot| Guest::of(&home, slot)).collect();
+        note_fresh_run(&home, RUN);
+        assert!(guests.iter().all(|guest| !guest.finds_stray()));
+        let requests: usize = guests.iter().map(|it| it.requests.load(Ordering::Relaxed)).sum();
+        assert_eq!(requests, 63);
+    }
+
+    #[test]
+    fn a_node_that_may_have_had_the_job_asks_all_peers() {
+        let home = home();
+        let [first, second] = [1, 2].map(|slot| Guest::of(&home, slot));
+        note_fresh_run(&home, RUN);
+        assert!(!first.finds_stray());
+        assert!(first.finds_stray(), "the job has returned");
+        assert!(Guest::of(&home, 1).finds_stray(), "its daemon or the node has restarted");
+        assert!(Guest::of(&home, 3).finds_stray(), "the home did not know it");
+        assert!(ask(&home, &record(RUN.job, 0)).is_empty());
+        assert!(second.finds_stray(), "the run was restored with its PIDs");
+    }
+
+    #[test]
+    fn all_peers_are_asked_unless_the_home_confirms() {
+        assert!(Guest::of(&home(), 1).finds_stray(), "the home's daemon has restarted");
+        assert!(Guest::new(1, |_| Err(CallError::TimedOut)).finds_stray());
+        let cluster = home().cluster.clone();
+        let older = move |request: &[u8]| {
+            let is_known = !request.starts_with(PrecedesRun::NAME.as_bytes());
+            let request: &[u8] = if is_known { request } else { b"Unknown\n{}" };
+            Ok(cluster.handlers.handle(request, Envelope { from: 1, blob: Vec::new() }))
+        };
+        assert!(Guest::new(1, older).finds_stray(), "the home has the previous release");
+    }
+
+    #[test]
+    fn a_forgotten_job_is_never_taken_for_new() {
+        let mut hosted = Hosted::default();
+        assert!((1..9000).all(|job| hosted.insert(job)));
+        assert_eq!(hosted.jobs.len(), HOSTED_MAX);
+        assert!((1..9000).all(|job| !hosted.insert(job)));
+    }
 
     #[test]
     fn a_thread_holds_three_numbers() {

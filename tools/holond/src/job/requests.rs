@@ -51,6 +51,15 @@ pub(crate) struct ListPids {
 }
 request!(ListPids => Vec<u32>, urgent);
 
+/// Asks a job's home whether the sender's daemon, which has this life, ran before the run had any
+/// PID.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct PrecedesRun {
+    pub(crate) instance: Instance,
+    pub(crate) life: u64,
+}
+request!(PrecedesRun => bool, urgent);
+
 /// Lists the job processes that run on the receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ListProcesses;
@@ -194,6 +203,9 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     handlers
         .add(jobs, |jobs, ReadLog { job, cursor, wait }, _| reader::read(jobs, job, cursor, wait));
     handlers.add(jobs, |jobs, ListPids { instance, slot }, _| Ok(pids::here(jobs, instance, slot)));
+    handlers.add(jobs, |jobs, PrecedesRun { instance, life }, envelope| {
+        Ok(pids::precedes(jobs, instance, envelope.from, life))
+    });
     handlers.add(jobs, |jobs, ListProcesses, _| inventory::rows(jobs));
     handlers.add(jobs, |jobs, SurveyProcesses, _| {
         let mut survey = inventory::survey(jobs)?;
