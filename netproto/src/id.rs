@@ -40,6 +40,15 @@ impl Slot {
     pub fn all() -> impl Iterator<Item = Self> {
         (0..SLOT_COUNT).map(Self)
     }
+
+    /// The slots of a set, in order.
+    pub(crate) fn each(mut slots: u64) -> impl Iterator<Item = Self> {
+        core::iter::from_fn(move || {
+            let first = Self::new(u8::try_from(slots.trailing_zeros()).ok()?)?;
+            slots &= !first.bit();
+            Some(first)
+        })
+    }
 }
 
 impl fmt::Display for Slot {

@@ -219,13 +219,17 @@ impl Lease {
             // No job is left that an earlier silence could have condemned.
             self.unproven = 0;
         }
-        for (slot, support) in Slot::all().zip(&self.support) {
-            if support.began.after(self.time) <= expiry {
+        for slot in Slot::each(self.unproven) {
+            if self.support_of(slot).began.after(self.time) <= expiry {
                 self.unproven &= !slot.bit();
             }
         }
         self.expiry = self.supported_until();
         self.is_held = now < self.expiry;
+    }
+
+    fn support_of(&self, slot: Slot) -> &Support {
+        self.support.get(slot.index()).unwrap_or(&Support::NONE)
     }
 
     fn supported_until(&self) -> Instant {
@@ -235,11 +239,10 @@ impl Lease {
     /// Until when at least half of a set upholds the lease, so that the rest is no majority.
     fn half_supports_until(&self, set: &VoterSet) -> Instant {
         let voters = || {
-            let all = Slot::all().map(Slot::bit).zip(&self.support);
-            all.filter(|(bit, _)| set.slots & bit != 0).map(|(bit, support)| match () {
-                () if (self.own | self.departed) & bit != 0 => NEVER,
-                () if self.unproven & bit != 0 => Instant::ZERO,
-                () => support.until,
+            Slot::each(set.slots).map(|slot| match () {
+                () if (self.own | self.departed) & slot.bit() != 0 => NEVER,
+                () if self.unproven & slot.bit() != 0 => Instant::ZERO,
+                () => self.support_of(slot).until,
             })
         };
         let half = usize::try_from(set.size.div_ceil(2)).unwrap_or(usize::MAX);

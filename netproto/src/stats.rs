@@ -51,6 +51,8 @@ pub struct Counters {
     pub peer_down: u64,
     /// Stalls of this node, after which it extended its peers' silence deadlines.
     pub stalls: u64,
+    /// Times that the transport turned to a link, for an input, an output or a timer.
+    pub link_visits: u64,
     /// Refused datagrams by [`DatagramError::index`].
     pub rx_bad: [u64; DatagramError::COUNT],
 }

@@ -28,7 +28,7 @@ use crate::limits::{
     EVENTS_MAX, EVENTS_SPARE, MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN, PAGE_HEADER_LEN, REPLY_PAGES_MAX,
     SLOT_COUNT,
 };
-use crate::link::{Context, Link, Outgoing, PayloadPart, SharedBuffer};
+use crate::link::{Agenda, Context, Link, Needs, Outgoing, PayloadPart, SharedBuffer};
 use crate::msg::page::PageData;
 use crate::msg::Kind;
 use crate::pool::{Pool, Purpose};
@@ -49,6 +49,9 @@ pub struct Transport<C = &'static [u8]> {
     links: Vec<Option<Link<C>>>,
     /// A bit for each slot that has a link.
     present: u64,
+    /// What the links have to do. Every change of a link goes through `with_link`, which keeps
+    /// this current.
+    agenda: Agenda,
     /// No link that was removed has used this session number or a higher one.
     unused_session: u64,
     events: VecDeque<Event>,
@@ -60,6 +63,8 @@ pub struct Transport<C = &'static [u8]> {
     message_cursor: u8,
     /// The latest time passed to a `handle_*` method.
     now: Instant,
+    /// The same, or that of a later `poll_transmit`. The agenda is valid as of this time.
+    agenda_time: Instant,
 }
 
 impl<C: SharedBuffer> Transport<C> {
@@ -81,6 +86,7 @@ impl<C: SharedBuffer> Transport<C> {
             counters: Counters::default(),
             links,
             present: 0,
+            agenda: Agenda::new().ok_or(ConfigError::NoMemory)?,
             unused_session: 0,
             events,
             pool: Pool::new(config.buffers, config.allocate).ok_or(ConfigError::NoMemory)?,
@@ -89,6 +95,7 @@ impl<C: SharedBuffer> Transport<C> {
             transmit_cursor: 0,
             message_cursor: 0,
             now: Instant::ZERO,
+            agenda_time: Instant::ZERO,
         })
     }
 
@@ -112,6 +119,7 @@ impl<C: SharedBuffer> Transport<C> {
             self.events.iter().filter(is_up).for_each(|_| link.on_up_queued());
         }
         self.present |= slot.bit();
+        self.with_link(slot, |_, _| ());
         Ok(())
     }
 
@@ -127,6 +135,7 @@ impl<C: SharedBuffer> Transport<C> {
         self.unused_session = self.unused_session.max(unused);
         *self.links.get_mut(slot.index()).ok_or(PeerError::Unknown)? = None;
         self.present &= !slot.bit();
+        self.agenda.file(slot, &Needs::default());
         Ok(())
     }
 
@@ -149,7 +158,7 @@ impl<C: SharedBuffer> Transport<C> {
     }
 
     fn ping_voters(&mut self) {
-        for slot in self.peers_from(0) {
+        for slot in Slot::each(self.present) {
             if self.lease.depends_on(slot) {
                 self.with_link(slot, |link, _| link.ping());
             }
@@ -166,7 +175,7 @@ impl<C: SharedBuffer> Transport<C> {
 
     /// Closes all links before the module is unloaded. Drain `poll_transmit` to send the goodbyes.
     pub fn shutdown(&mut self, now: Instant) {
-        for slot in self.peers_from(0) {
+        for slot in Slot::each(self.present) {
             self.with_link(slot, |link, cx| link.close(now, cx));
         }
     }
@@ -213,7 +222,7 @@ impl<C: SharedBuffer> Transport<C> {
     pub fn handle_timeout(&mut self, now: Instant) {
         self.detect_stall(now);
         self.lease.on_time(now);
-        for slot in self.peers_from(0) {
+        for slot in Slot::each(self.agenda.timers_due(now)) {
             self.with_link(slot, |link, cx| link.on_time(now, cx));
         }
     }
@@ -223,14 +232,15 @@ impl<C: SharedBuffer> Transport<C> {
     fn detect_stall(&mut self, now: Instant) {
         let before = self.now;
         self.now = before.max(now);
+        self.agenda_time = self.agenda_time.max(now);
         if before == Instant::ZERO || now.since(before) <= self.config.heartbeat {
             return;
         }
         let stall = now.since(self.poll_timeout().unwrap_or(now).max(before));
         if stall > self.config.heartbeat {
             self.counters.stalls = self.counters.stalls.saturating_add(1);
-            for link in self.links.iter_mut().flatten() {
-                link.extend_deadline(now, stall);
+            for slot in Slot::each(self.present) {
+                self.with_link(slot, |link, _| link.extend_deadline(now, stall));
             }
         }
     }
@@ -378,9 +388,8 @@ impl<C: SharedBuffer> Transport<C> {
     /// A bit for each peer that bursts seem not to reach. Datagrams that bypass the links must be
     /// sent to it singly too.
     #[must_use]
-    pub fn unbatched_peers(&self) -> u64 {
-        let is_unbatched = |slot: &Slot| self.link(*slot).is_some_and(Link::loses_bursts);
-        self.peers_from(0).filter(is_unbatched).fold(0, |bits, slot| bits | slot.bit())
+    pub const fn unbatched_peers(&self) -> u64 {
+        self.agenda.losing_bursts()
     }
 
     /// Reports the loss of a burst that bypassed the link, which then checks the path.
@@ -393,12 +402,18 @@ impl<C: SharedBuffer> Transport<C> {
     /// `buffer` must fit the peer's maximum datagram. Long data is not copied into it, so use
     /// [`Transport::parts`] to obtain the complete datagram.
     pub fn poll_transmit(&mut self, now: Instant, buffer: &mut [u8]) -> Option<Transmit> {
-        let urgency_of = |link: &Link<C>| link.urgency(now).map(|urgency| (urgency, link.slot()));
-        let round_robin = self.peers_from(self.transmit_cursor).filter_map(|slot| self.link(slot));
-        let (_, slot) = round_robin.filter_map(urgency_of).min_by_key(|(urgency, _)| *urgency)?;
+        // A link must not be asked for a datagram at an earlier time than it has announced one for.
+        let now = self.agenda_time.max(now);
+        self.agenda_time = now;
+        for slot in Slot::each(self.agenda.outdated(now)) {
+            self.with_link(slot, |_, _| ());
+        }
+        let slot = self.agenda.next_sender(self.transmit_cursor)?;
         self.transmit_cursor = slot.get().saturating_add(1);
-        let transmit = self.with_link(slot, |link, cx| link.write(now, buffer, cx))??;
-        if self.link(slot).is_some_and(Link::is_amid_probe) {
+        let (transmit, is_amid_probe) = self.with_link(slot, |link, cx| {
+            Some((link.write(now, buffer, cx)?, link.is_amid_probe()))
+        })??;
+        if is_amid_probe {
             self.transmit_cursor = slot.get();
         }
         self.counters.tx_datagrams = self.counters.tx_datagrams.saturating_add(1);
@@ -421,12 +436,7 @@ impl<C: SharedBuffer> Transport<C> {
 
     /// Returns the next message, by class and then round-robin among peers.
     pub fn poll_message(&mut self) -> Option<Message> {
-        let first_class = |link: &Link<C>| {
-            let class = Class::ALL.into_iter().find(|class| link.is_ready(*class))?;
-            Some((class, link.slot()))
-        };
-        let round_robin = self.peers_from(self.message_cursor).filter_map(|slot| self.link(slot));
-        let (class, slot) = round_robin.filter_map(first_class).min_by_key(|(class, _)| *class)?;
+        let (class, slot) = self.agenda.next_message(self.message_cursor)?;
         self.message_cursor = slot.get().saturating_add(1);
         self.with_link(slot, |link, cx| link.pop_message(class, cx))?
     }
@@ -441,16 +451,13 @@ impl<C: SharedBuffer> Transport<C> {
     /// Whether an event or a message is ready to be polled.
     #[must_use]
     pub fn has_ready(&self) -> bool {
-        let is_ready = |link: &Link<C>| Class::ALL.into_iter().any(|class| link.is_ready(class));
-        !self.events.is_empty()
-            || self.peers_from(0).filter_map(|slot| self.link(slot)).any(is_ready)
+        !self.events.is_empty() || self.agenda.next_message(0).is_some()
     }
 
     /// When to call [`Transport::handle_timeout`] next; may be in the past.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let links = self.peers_from(0).filter_map(|slot| self.link(slot));
-        links.filter_map(|link| link.deadline(&self.config)).min()
+        self.agenda.deadline()
     }
 
     /// The status of the link to a peer.
@@ -469,16 +476,7 @@ impl<C: SharedBuffer> Transport<C> {
         self.links.get(slot.index())?.as_ref()
     }
 
-    /// Iterates over the slots that have a link, starting at `turn` and wrapping around.
-    fn peers_from(&self, turn: u8) -> impl Iterator<Item = Slot> {
-        let mut left = self.present.rotate_right(u32::from(turn));
-        core::iter::from_fn(move || {
-            let ahead = u8::try_from(left.trailing_zeros()).ok().filter(|_| left != 0)?;
-            left &= left.wrapping_sub(1);
-            Slot::new(turn.wrapping_add(ahead) % SLOT_COUNT)
-        })
-    }
-
+    /// Visits a link, and files what it has to do afterwards.
     fn with_link<T>(
         &mut self,
         slot: Slot,
@@ -494,6 +492,8 @@ impl<C: SharedBuffer> Transport<C> {
             is_lease_in_use: self.is_lease_in_use,
         };
         let result = act(link, &mut cx);
+        self.agenda.file(slot, &link.needs(self.agenda_time, &self.config));
+        self.counters.link_visits = self.counters.link_visits.saturating_add(1);
         self.counters.buffer_misses = self.pool.misses();
         Some(result)
     }

@@ -209,6 +209,41 @@ fn eight_nodes_find_each_other_and_talk() {
     assert_eq!(sim.oracle.delivered, 56);
 }
 
+/// The links that the first node visits for each datagram that it sends or receives during `load`.
+fn visits_per_datagram(sim: &mut Sim, load: impl FnOnce(&mut Sim)) -> f64 {
+    let read = |sim: &mut Sim| {
+        let counters = sim.transport(0).counters();
+        (counters.link_visits, counters.tx_datagrams + counters.rx_datagrams)
+    };
+    let before = read(sim);
+    load(sim);
+    sim.run_until(5 * SECOND, "all arrived", |sim| sim.oracle.outstanding() == 0);
+    let after = read(sim);
+    (after.0 - before.0) as f64 / (after.1 - before.1) as f64
+}
+
+#[test]
+fn a_datagram_visits_at_most_two_links_of_sixty_three() {
+    let mut sim = Sim::new(80, 64);
+    sim.connect();
+    sim.run_for(SECOND);
+    let exchange = |sim: &mut Sim, class, len| {
+        for peer in 1..64 {
+            assert_eq!(sim.send(0, peer, class, len), Ok(()));
+            sim.run_for(MS);
+            assert_eq!(sim.send(peer, 0, class, len), Ok(()));
+        }
+        sim.run_for(100 * MS);
+    };
+    let visits = [
+        visits_per_datagram(&mut sim, |sim| sim.run_for(2 * SECOND)),
+        visits_per_datagram(&mut sim, |sim| exchange(sim, Class::Control, 100)),
+        visits_per_datagram(&mut sim, |sim| exchange(sim, Class::Bulk, 60_000)),
+    ];
+    println!("visits for heartbeats, requests and bulk data: {visits:.2?}");
+    assert!(visits.iter().all(|visits| (1.0..=2.0).contains(visits)), "{visits:?}");
+}
+
 #[test]
 fn one_dead_node_does_not_disturb_the_others() {
     let mut sim = Sim::new(78, 5);

@@ -343,6 +343,11 @@ impl SentPackets {
         }
     }
 
+    /// Whether [`Self::release`] is keeping a packet that it will drop when time has passed.
+    pub(crate) fn keeps_lost_packets(&self) -> bool {
+        self.packets.front().is_some_and(|packet| packet.state != State::InFlight)
+    }
+
     /// Whether a tail loss probe is due. It is sent regardless of the congestion window.
     pub(crate) const fn is_probe_pending(&self) -> bool {
         self.is_probe_pending

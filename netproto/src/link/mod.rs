@@ -28,6 +28,7 @@
 //! The classes share one congestion window, but each counts only its own bytes in flight and those
 //! of higher classes against it. The fault class also bypasses the pacer.
 
+mod agenda;
 mod byte_ranges;
 mod copa;
 mod filter;
@@ -48,6 +49,7 @@ mod state;
 mod timer;
 mod transmit;
 
+pub(crate) use agenda::{Agenda, Needs};
 pub(crate) use gather::SEGMENTS_MAX;
 pub use gather::{Batching, Transmit};
 pub(crate) use outbox::Outgoing;

@@ -148,11 +148,6 @@ impl<C: SharedBuffer> Link<C> {
         Some(())
     }
 
-    /// The peer's slot.
-    pub(crate) const fn slot(&self) -> Slot {
-        self.slot
-    }
-
     /// A number above those of all its sessions and hellos.
     pub(crate) const fn unused_session(&self) -> u64 {
         self.next_session.saturating_add(1)

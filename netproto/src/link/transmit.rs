@@ -16,17 +16,6 @@ use crate::time::Instant;
 use crate::wire::header::Incarnations;
 use crate::wire::{DatagramKind, Header, Writer};
 
-/// How urgent a link's next datagram is. Smaller is more urgent.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Urgency {
-    /// Handshake, heartbeat, acknowledgement, or a fragment of the fault class.
-    Fault,
-    /// A fragment of the control class.
-    Control,
-    /// A fragment of the bulk class.
-    Bulk,
-}
-
 /// The frames of a packet that need an acknowledgement.
 struct PacketFrames {
     frames: [SentFrame; PACKET_FRAMES_MAX],
@@ -56,11 +45,12 @@ impl PacketFrames {
 }
 
 impl<C: SharedBuffer> Link<C> {
-    /// Whether there is something to send now, and how urgent it is.
+    /// Whether there is something to send now, and how urgent it is. Handshakes, heartbeats and
+    /// acknowledgements rank with the fault class.
     #[inline]
-    pub(crate) fn urgency(&self, now: Instant) -> Option<Urgency> {
+    pub(super) fn urgency(&self, now: Instant) -> Option<Class> {
         if self.pending_bye.is_some() || self.pending_hello.is_some() {
-            return Some(Urgency::Fault);
+            return Some(Class::Fault);
         }
         let session = self.session.as_ref()?;
         let is_credit_owed =
@@ -71,13 +61,19 @@ impl<C: SharedBuffer> Link<C> {
             || self.offload.is_pending()
             || is_credit_owed;
         if is_owed {
-            return Some(Urgency::Fault);
+            return Some(Class::Fault);
         }
-        match self.class_to_send(now)? {
-            Class::Fault => Some(Urgency::Fault),
-            Class::Control => Some(Urgency::Control),
-            Class::Bulk => Some(Urgency::Bulk),
-        }
+        self.class_to_send(now)
+    }
+
+    /// The first time after `now` at which [`Self::urgency`] can change without an input.
+    #[inline]
+    pub(super) fn next_urgency_at(&self, now: Instant) -> Option<Instant> {
+        let session = self.session.as_ref()?;
+        let paced = self.pacer_deadline().filter(|at| *at > now).map(|at| {
+            Instant::from_ns(at.as_ns().saturating_sub(session.copa.pacing_allowance().as_ns()))
+        });
+        [paced, session.received.deadline()].into_iter().flatten().filter(|at| *at > now).min()
     }
 
     /// The highest class with something to send, if the window has room for it.
