@@ -28,7 +28,7 @@ use std::os::unix::fs::FileExt;
 pub const BLOCK_LEN: usize = 4096;
 const BLOCK: u64 = BLOCK_LEN as u64;
 /// The most data that is read or written at once.
-const BUFFER_LEN: usize = 1 << 20;
+pub const BUFFER_LEN: usize = 1 << 20;
 
 /// Identifies a checkpoint. The first `len` bytes of its file are a complete checkpoint file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

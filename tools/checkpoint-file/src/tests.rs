@@ -91,6 +91,49 @@ fn every_share_of_a_large_file_is_verified() -> Result<()> {
 }
 
 #[test]
+fn the_hashes_are_those_of_the_previous_release() {
+    use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_secret};
+    let bytes = random(&mut Rng::new(1), 2 * BLOCK_LEN);
+    let (header, _) = Header::read_from_prefix(&bytes).expect("long enough");
+    for part in (0..=bytes.len()).map(|start| &bytes[start..]) {
+        assert_eq!(header.hash(part), xxh3_128_with_secret(part, &header.secret));
+    }
+    assert_eq!(chain(1, 2), xxh3_128([1u128, 2].map(u128::to_le_bytes).as_flattened()));
+}
+
+#[test]
+fn a_buffer_of_new_blocks_reaches_the_sink_without_a_copy() -> Result<()> {
+    struct Taker(File);
+    impl Sink for Taker {
+        fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
+            Ok(self.0.write_all_at(bytes, position)?)
+        }
+        fn write_buffer(&mut self, position: u64, buffer: &mut Vec<u8>) -> Result<()> {
+            self.write_at(position, &std::mem::take(buffer))
+        }
+        fn sync(&mut self) -> Result<()> {
+            Ok(())
+        }
+    }
+    let file = tempfile::tempfile()?;
+    let mut writer = Writer::create(Box::new(Taker(file.try_clone()?)))?;
+    let mut data = random(&mut Rng::new(1), 3 * BUFFER_LEN + 5000);
+    data[BUFFER_LEN + BLOCK_LEN..][..BLOCK_LEN].fill(0);
+    let (mut content, mut taken) = (Content::default(), Vec::new());
+    writer.store(b"this is still buffered")?;
+    for (offset, part) in (0..).step_by(BUFFER_LEN).zip(data.chunks(BUFFER_LEN)) {
+        let mut buffer = part.to_vec();
+        writer.add_buffer(&mut content, offset, &mut buffer)?;
+        taken.push(buffer.is_empty());
+    }
+    writer.section("data", &content)?;
+    writer.commit()?;
+    assert_eq!(taken, [true, false, true, false]);
+    assert!(load(&file, None)? == data);
+    Ok(())
+}
+
+#[test]
 fn a_full_disk_leaves_the_previous_checkpoint() -> Result<()> {
     struct Disk(File, u64);
     impl Sink for Disk {

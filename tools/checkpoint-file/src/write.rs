@@ -12,6 +12,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fs::File;
 use std::io::Read;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -24,6 +25,11 @@ const DIRECT_LEN_MIN: usize = BUFFER_LEN / 4;
 pub trait Sink: Send {
     /// Each call continues where the last one has ended.
     fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()>;
+    /// The same, but it may exchange the buffer for another one instead of copying it.
+    #[allow(clippy::ptr_arg, reason = "an implementation may take the allocation")]
+    fn write_buffer(&mut self, position: u64, buffer: &mut Vec<u8>) -> Result<()> {
+        self.write_at(position, buffer)
+    }
     /// Makes everything durable that has been written.
     fn sync(&mut self) -> Result<()>;
 }
@@ -137,11 +143,29 @@ impl Writer {
         if !tail.is_empty() {
             numbers.extend(self.find_or_append(&padded(tail))?);
         }
-        for (index, number) in (offset / BLOCK..).zip(numbers) {
-            content.push(index, number, 1)?;
+        extend(content, offset, bytes.len(), numbers)
+    }
+
+    /// Like [`Self::add`], but `buffer` may have any length and content afterwards.
+    pub fn add_buffer(
+        &mut self,
+        content: &mut Content,
+        offset: u64,
+        buffer: &mut Vec<u8>,
+    ) -> Result<()> {
+        let len = buffer.len();
+        if len != BUFFER_LEN || !offset.is_multiple_of(BLOCK) {
+            return self.add(content, offset, buffer);
         }
-        content.set_len(offset + bytes.len() as u64);
-        Ok(())
+        let (numbers, new) = self.find(buffer)?;
+        if new.len() == len {
+            self.flush()?;
+            self.with_sink(|this| this.sink.write_buffer(this.written, buffer))?;
+            self.written += len as u64;
+        } else {
+            self.append(&buffer[new])?;
+        }
+        extend(content, offset, len, numbers)
     }
 
     /// Adds data as a content of its own.
@@ -213,6 +237,12 @@ impl Writer {
 
     /// Returns the number of each block, and appends consecutive new ones together.
     fn find_or_append(&mut self, blocks: &[u8]) -> Result<Vec<u64>> {
+        let (numbers, new) = self.find(blocks)?;
+        self.append(&blocks[new]).map(|()| numbers)
+    }
+
+    /// The same, but the caller has to append the range of new blocks at the end.
+    fn find(&mut self, blocks: &[u8]) -> Result<(Vec<u64>, Range<usize>)> {
         let (mut numbers, mut new) = (Vec::with_capacity(blocks.len() / BLOCK_LEN), 0..0);
         for block in blocks.chunks(BLOCK_LEN) {
             let (next, end) = ((self.len() + new.len() as u64) / BLOCK, new.end + BLOCK_LEN);
@@ -224,7 +254,7 @@ impl Writer {
             }
             new.end = end;
         }
-        self.append(&blocks[new]).map(|()| numbers)
+        Ok((numbers, new))
     }
 
     /// Returns `number` for a new block, which the caller then has to append.
@@ -308,6 +338,15 @@ impl Writer {
         ensure!(!self.is_broken, "an earlier write to the checkpoint has failed");
         step(self).inspect_err(|_| self.is_broken = true).context("cannot write the checkpoint")
     }
+}
+
+/// Records that the blocks with these numbers hold the `len` bytes at `offset`.
+fn extend(content: &mut Content, offset: u64, len: usize, numbers: Vec<u64>) -> Result<()> {
+    for (index, number) in (offset / BLOCK..).zip(numbers) {
+        content.push(index, number, 1)?;
+    }
+    content.set_len(offset + len as u64);
+    Ok(())
 }
 
 fn padded(bytes: &[u8]) -> Cow<'_, [u8]> {

@@ -73,9 +73,9 @@ struct Queue {
 }
 
 impl Queue {
-    fn submit(&self, step: Step, bytes: &[u8], time: Duration) -> Result<()> {
+    fn submit(&self, step: Step, fill: impl FnOnce(&mut Vec<u8>), time: Duration) -> Result<()> {
         let mut buffer = self.previous(time)?;
-        bytes.clone_into(&mut buffer);
+        fill(&mut buffer);
         self.steps.send((step, buffer))?;
         // An export has one checkpoint, so nothing follows the sync.
         if step == Step::Sync {
@@ -140,7 +140,7 @@ impl Client {
     fn send(&self, step: Step, bytes: &[u8]) -> Result<()> {
         let request = WriteExport { destination: self.destination, step };
         if self.slot == self.it.node.own() {
-            return write(&self.it, &request, bytes);
+            return write(&self.it, &request, |buffer| bytes.clone_into(buffer));
         }
         self.it.files.ask_target(self.slot, &request, bytes).map_err(|it| anyhow!(it.error.why))
     }
@@ -156,15 +156,24 @@ impl Sink for Client {
         Ok(())
     }
 
+    fn write_buffer(&mut self, position: u64, buffer: &mut Vec<u8>) -> Result<()> {
+        if self.slot != self.it.node.own() {
+            return self.write_at(position, buffer);
+        }
+        let request = WriteExport { destination: self.destination, step: Step::Write(position) };
+        write(&self.it, &request, |idle| std::mem::swap(idle, buffer))
+    }
+
     fn sync(&mut self) -> Result<()> {
         self.send(Step::Sync, &[])
     }
 }
 
-fn write(it: &Checkpoints, request: &WriteExport, bytes: &[u8]) -> Result<()> {
+/// `fill` puts the data into the buffer of the previous step.
+fn write(it: &Checkpoints, request: &WriteExport, fill: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
     let queue = it.exports.queues.lock().get(&request.destination).cloned();
     let queue = queue.context("the client has disconnected")?;
-    let submitted = queue.lock().submit(request.step, bytes, it.node.time(WRITE_TIME));
+    let submitted = queue.lock().submit(request.step, fill, it.node.time(WRITE_TIME));
     submitted
 }
 
@@ -212,7 +221,7 @@ pub(crate) fn register(handle: &Arc<Checkpoints>) {
         Ok(it.exports.progress.lock().get(&destination).cloned())
     });
     handlers.add(handle, |it, request: WriteExport, envelope| {
-        write(it, &request, &envelope.blob).map_err(refusal)
+        write(it, &request, |buffer| envelope.blob[..].clone_into(buffer)).map_err(refusal)
     });
 }
 

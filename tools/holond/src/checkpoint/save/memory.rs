@@ -4,14 +4,13 @@ use super::room::Room;
 use crate::job_files::Progress;
 use crate::kernel::save::{Frozen, Pages, Saving};
 use anyhow::{anyhow, ensure, Context, Result};
-use holon_checkpoint_file::{Content, Extent, Writer};
+use holon_checkpoint_file::{Content, Extent, Writer, BUFFER_LEN};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 /// The buffer grows once it has been filled. Clearing a large one would delay a small increment.
 const FIRST_BUFFER_LEN: usize = 64 << 10;
-const BUFFER_LEN: usize = 1 << 20;
 /// After how many bytes the progress is reported, and a frozen job may resume.
 const STEP_LEN: u64 = 16 << 20;
 /// How often the free memory is checked while a snapshot exists. The kernel's events come only
@@ -111,15 +110,18 @@ impl Copier<'_> {
                 return Ok(false);
             };
             let content = self.all.get_mut(member).context("pages of an unknown process")?;
-            if unchanged == 0 {
+            let copied = bytes.len();
+            if copied == BUFFER_LEN {
+                self.writer.add_buffer(content, address, &mut self.buffer)?;
+            } else if unchanged == 0 {
                 self.writer.add(content, address, bytes)?;
             } else {
                 let earlier = self.earlier.get(member).context("a new process has old pages")?;
                 content.repeat(earlier, address, unchanged)?;
             }
-            len += bytes.len() as u64 + unchanged;
+            len += copied as u64 + unchanged;
             self.rest.store(before.saturating_sub(len), Relaxed);
-            if bytes.len() == FIRST_BUFFER_LEN {
+            if [FIRST_BUFFER_LEN, BUFFER_LEN].contains(&copied) {
                 self.buffer.resize(BUFFER_LEN, 0);
             }
         }
