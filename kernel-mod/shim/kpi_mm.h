@@ -320,6 +320,14 @@ void kpi_page_get(struct page *page);
 void kpi_page_put(struct page *page);
 void *kpi_page_addr(struct page *page);
 void kpi_page_zero(struct page *page);
+u64 kpi_page_frame(struct page *page);
+/* Whether the page is anonymous, and probably mapped by several address spaces. */
+bool kpi_page_is_shared(struct page *page);
+/* The SipHash of one page of data. */
+u64 kpi_page_digest(const u8 *data, u64 key0, u64 key1);
+/* Allocates a page that counts as reclaimable. Works in any context, and uses no reserves. */
+struct page *kpi_cache_page_alloc(void);
+void kpi_cache_page_free(struct page *page);
 
 /* --- page table queries (mm/pagemap.c) --- */
 /* Describes the first VMA that ends above `addr`. Returns 1, 0 if there is none, or -EINTR. */

@@ -84,7 +84,7 @@ pub enum Subject {
         space: SpaceId,
         /// The page's number.
         index: u64,
-        /// The result. Data follows only for [`PageStatus::Data`].
+        /// The result. Data follows only if [`PageStatus::has_data`].
         status: PageStatus,
     },
     /// A swapped page, in answer to a [`crate::msg::rswap::SwapGet`].
@@ -101,7 +101,7 @@ pub enum Subject {
 impl Subject {
     const fn has_content(self) -> bool {
         match self {
-            Self::PostCopy { status, .. } => matches!(status, PageStatus::Data),
+            Self::PostCopy { status, .. } => status.has_data(),
             Self::Swapped { status, .. } => matches!(status, Status::Done),
         }
     }
@@ -223,7 +223,7 @@ fn decode_header(request: RequestId, body: &[u8]) -> Result<FaultReply, DecodeEr
             space: SpaceId(name),
             index: number,
             status: PageStatus::from_number(wire.status)
-                .filter(|status| *status != PageStatus::Held)
+                .filter(|status| !status.is_reference())
                 .ok_or(DecodeError::value("status"))?,
         },
         SWAPPED if number != 0 => Subject::Swapped {

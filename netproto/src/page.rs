@@ -11,10 +11,10 @@
 use crate::error::{DatagramError, DecodeError};
 use crate::id::{Incarnation, RequestId, Slot};
 use crate::limits::{HEADER_LEN, LINK_HEADER_LEN, PAGE_HEADER_LEN};
-use crate::msg::page::{PageData, PageGet, PageStatus};
+use crate::msg::page::{PageData, PageGet};
 use crate::msg::rswap::SwapGet;
 #[cfg(doc)]
-use crate::msg::{page::HeldPage, Kind};
+use crate::msg::Kind;
 use crate::wire::checksum;
 use crate::wire::header::{tag, DatagramKind, Header, Incarnations, MAGIC, VERSION};
 
@@ -166,14 +166,13 @@ pub fn check_addresses(header: &Header, ours: &Addresses) -> Result<(), Datagram
 }
 
 /// Decodes and verifies the first page of a [`Kind::PAGE_DATA`] payload, and also returns the rest
-/// of the payload. The content is a full page for [`PageStatus::Data`], a [`HeldPage`] for
-/// [`PageStatus::Held`], and otherwise empty.
+/// of the payload. The length of the content matches the status.
 ///
 /// # Errors
 /// The first check of the format, the fields or the page checksum that fails.
 pub fn decode_data(payload: &[u8]) -> Result<DecodedPage<'_>, DecodeError> {
     let (data, content, rest) = PageData::decode_first(payload)?;
-    let is_whole = data.status != PageStatus::Data || checksum(&[content]) == data.page_sum;
+    let is_whole = !data.status.has_data() || checksum(&[content]) == data.page_sum;
     if !is_whole {
         return Err(DecodeError::value("page_sum"));
     }

@@ -29,7 +29,7 @@ use crate::limits::{
     SLOT_COUNT,
 };
 use crate::link::{Agenda, Context, Link, Needs, Outgoing, PayloadPart, SharedBuffer};
-use crate::msg::page::PageData;
+use crate::msg::page::{PageData, PageStatus};
 use crate::msg::Kind;
 use crate::pool::{Pool, Purpose};
 use crate::stats::Counters;
@@ -294,7 +294,8 @@ impl<C: SharedBuffer> Transport<C> {
         self.queue(slot, class, out)
     }
 
-    /// Queues an unordered reply with up to [`REPLY_PAGES_MAX`] pages of one request.
+    /// Queues a reply with up to [`REPLY_PAGES_MAX`] pages of one request. It is unordered, except
+    /// that a bulk reply with a [`PageStatus::Cached`] page follows the data that it refers to.
     ///
     /// The reply is skipped if one with the same request ID and first page is unacknowledged, so a
     /// retransmitted request adds no traffic. Copied data uses the buffer pool. Zero-copy buffers
@@ -320,11 +321,15 @@ impl<C: SharedBuffer> Transport<C> {
         }
         let pieces = headers.iter().zip(pages);
         let pieces = pieces.flat_map(|(head, (_, content))| [PayloadPart::Bytes(head), *content]);
+        let is_ordered =
+            class == Class::Bulk && pages.iter().any(|(data, _)| data.status == PageStatus::Cached);
+        // If a reference was unusable, the data that replaces it is not a duplicate.
+        let reference_bit = u64::from(first.status.is_reference()) << 63;
         let out = Outgoing {
             kind: Kind::PAGE_DATA,
-            lane: Lane::Free,
+            lane: if is_ordered { Lane::Strict } else { Lane::Free },
             purpose: Purpose::Page,
-            reply_key: Some((first.request.0, first.index)),
+            reply_key: Some((first.request.0, first.index | reference_bit)),
             parts: pieces,
         };
         self.queue(slot, class, out)

@@ -1,6 +1,6 @@
 //! Golden encodings of page requests, and the rejection of invalid requests and replies.
 
-use netproto::msg::page::{GetFlags, PageData, PageGet, PageStatus};
+use netproto::msg::page::{GetFlags, PageData, PageGet, PageName, PageStatus};
 use netproto::msg::rswap::{BatchFlags, SwapGet};
 use netproto::page::{self, Addresses, Get, Path};
 use netproto::wire::checksum;
@@ -144,6 +144,13 @@ fn a_page_arrives_whole_or_not_at_all() {
     for len in 0..good.len() {
         assert!(page::decode_data(&good[..len]).is_err(), "length {len}");
     }
+    let mut shared = reply(PageStatus::Shared, &content);
+    assert!(page::decode_data(&shared).is_ok());
+    shared[100] ^= 1;
+    assert!(page::decode_data(&shared).is_err(), "a shared page has a checksum too");
+    let name = PageName { space: SpaceId(5), index: 6 };
+    assert_eq!(name.encode(), [5, 0, 0, 0, 0, 0, 0, 0, 6, 0, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(PageName::decode(&name.encode()), Ok(name));
     for status in [PageStatus::Zero, PageStatus::Gone, PageStatus::Busy] {
         let bytes = reply(status, b"");
         assert!(page::decode_data(&bytes).is_ok());

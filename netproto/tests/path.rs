@@ -196,3 +196,29 @@ fn pages_of_one_request_come_together() {
     }
     assert!(left.is_empty() && sim.transport(1).poll_message().is_none());
 }
+
+/// The reference waits for lost data, and the data that replaces a reference is not a duplicate.
+#[test]
+fn a_reference_follows_its_data() {
+    let mut sim = pair(7);
+    sim.nodes[1].is_lazy = true;
+    sim.net.path(0, 1).is_cut = true;
+    send_page(&mut sim, Class::Bulk, 7, 40);
+    sim.net.path(0, 1).is_cut = false;
+    let (request, status) = (RequestId(8), PageStatus::Cached);
+    let reference = PageData { request, space: SpaceId(4), index: 41, status, page_sum: 1 };
+    let reply = [(reference, PayloadPart::Bytes(&[41; 16]))];
+    assert_eq!(sim.transport(0).send_pages(slot(1), Class::Bulk, &reply), Ok(()));
+    send_page(&mut sim, Class::Bulk, 8, 41);
+    let mut order = Vec::new();
+    for _ in 0..10_000 {
+        sim.run_for(MS / 10);
+        while let Some(message) = sim.transport(1).poll_message() {
+            let (data, ..) = page::decode_data(&message.payload).expect("good");
+            order.push((data.index, data.status));
+        }
+    }
+    assert_eq!(order.len(), 3, "{order:?}");
+    order.retain(|reply| *reply != (41, PageStatus::Data));
+    assert_eq!(order, [(40, PageStatus::Data), (41, PageStatus::Cached)]);
+}

@@ -39,6 +39,8 @@ pub struct Fetch {
     open: u32,
     gone: u32,
     needs_data: bool,
+    /// The pages whose reply referred to an unusable copy, and that were not requested again yet.
+    missed: u32,
 }
 
 impl Fetch {
@@ -51,7 +53,7 @@ impl Fetch {
         if open == 0 {
             return None;
         }
-        Some(Self { range, request, open, gone: 0, needs_data: false })
+        Some(Self { range, request, open, gone: 0, needs_data: false, missed: 0 })
     }
 
     /// The requested pages.
@@ -233,13 +235,27 @@ impl<P> Table<P> {
         self.entries.iter_mut().flatten().map(|entry| (&entry.fetch, &mut entry.payload))
     }
 
-    /// Makes a request ask for page data from now on. Call this if a [`PageStatus::Held`] reply
-    /// refers to a local copy that cannot be read.
+    /// Makes a request ask for page data from now on. Call this if a reply refers to a local copy
+    /// that cannot be read.
     pub fn require_data(&mut self, from: Slot, data: &PageData) {
         let entry = self.entries.get_mut(entry_of(data.request)).and_then(Option::as_mut);
-        if let Some(entry) = entry.filter(|entry| entry.fetch.offset_of(from, data).is_some()) {
-            entry.fetch.needs_data = true;
+        let Some(Entry { fetch, .. }) = entry else { return };
+        if let Some(offset) = fetch.offset_of(from, data) {
+            fetch.needs_data = true;
+            fetch.missed |= 1 << offset;
         }
+    }
+
+    /// Returns true, once, when all open pages of a request have had [`Self::require_data`]. No
+    /// further reply is coming then, so the request should be repeated without waiting for a timer.
+    pub fn take_repeat(&mut self, request: RequestId) -> bool {
+        let entry = self.entries.get_mut(entry_of(request)).and_then(Option::as_mut);
+        let Some(Entry { fetch, .. }) = entry else { return false };
+        let is_due = fetch.request == request && fetch.open != 0 && fetch.open & !fetch.missed == 0;
+        if is_due {
+            fetch.missed = 0;
+        }
+        is_due
     }
 
     /// Returns the payload and page offset that a reply matches, but leaves the page open. This is
@@ -256,11 +272,11 @@ impl<P> Table<P> {
         let entry = self.entries.get_mut(entry_of(data.request))?.as_mut()?;
         let offset = entry.fetch.offset_of(from, data)?;
         let outcome = match data.status {
-            PageStatus::Data => PageOutcome::Data,
+            PageStatus::Data | PageStatus::Shared => PageOutcome::Data,
             PageStatus::Zero => PageOutcome::Zero,
             PageStatus::Gone => PageOutcome::Gone,
             // A page that this node holds is accepted as `Data` once the caller has read it.
-            PageStatus::Busy | PageStatus::Held => return None,
+            PageStatus::Busy | PageStatus::Held | PageStatus::Cached => return None,
         };
         entry.fetch.close(offset, outcome == PageOutcome::Gone);
         let finished = entry.fetch.is_finished();

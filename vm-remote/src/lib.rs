@@ -1,7 +1,8 @@
 //! The protocols and policies for memory that resides on another node.
 //!
 //! - Post-copy ([`source`], [`target`], [`fetch`], [`stream`]) transfers the pages of a process
-//!   after it has moved, both on demand and in the background.
+//!   after it has moved, both on demand and in the background. [`shared`] avoids sending a page
+//!   again for each forked process.
 //! - Remote swap ([`rswap`]) evicts pages to other nodes when memory is short. [`cold`] selects the
 //!   pages to evict, and [`prefetch`] those to fetch ahead of a fault.
 //! - [`fs`] contains the caching rules of holonfs.
@@ -42,6 +43,7 @@ pub mod reassembly;
 pub mod retry;
 pub mod rswap;
 pub mod run;
+pub mod shared;
 pub mod source;
 pub mod stream;
 pub mod tag;

@@ -24,7 +24,10 @@ use core::sync::atomic::{AtomicUsize, Ordering};
 
 use kapi::{
     clock, lock_class,
-    mm::page::{Page, PAGE_LEN},
+    mm::{
+        cache_page::CachePage,
+        page::{Page, PAGE_LEN},
+    },
     wait::Turn,
     Result, SpinLock, WaitQueue,
 };
@@ -40,7 +43,7 @@ use vm_remote::{
     retry::{Policy, Retry, Step},
 };
 
-use super::{stats, wire};
+use super::{shared::SharedPages, stats, wire};
 use crate::net::{now, page_checksum, timescale, FragmentData};
 
 /// The table is sharded so that concurrent faults rarely contend for a lock.
@@ -62,6 +65,8 @@ pub(super) struct PageSet {
     reassembly: [Reassembly; FETCH_PAGES_MAX as usize],
     /// Set if this is the request of a fault, which uses only `pages[0]`.
     faulted: Option<FaultState>,
+    /// The flags with which the request was last sent.
+    flags: GetFlags,
 }
 
 /// The state that the tasks which fault on one page share.
@@ -89,7 +94,8 @@ pub(super) enum Lookup {
 impl PageSet {
     pub(super) const fn empty() -> Self {
         let pages = [const { None }; FETCH_PAGES_MAX as usize];
-        Self { pages, reassembly: [Reassembly::new(); FETCH_PAGES_MAX as usize], faulted: None }
+        let reassembly = [Reassembly::new(); FETCH_PAGES_MAX as usize];
+        Self { pages, reassembly, faulted: None, flags: GetFlags::empty() }
     }
 }
 
@@ -260,7 +266,10 @@ impl Shard {
 
     /// Sends a request for those of its pages that have had no reply yet.
     pub(super) fn send(&self, to: Slot, request: RequestId, flags: GetFlags) {
-        let get = self.table.lock().fetch(request).map(|fetch| fetch.to_message(flags));
+        let get = self.table.lock().get_mut(request).map(|(fetch, set)| {
+            set.flags = flags;
+            fetch.to_message(flags)
+        });
         if let Some(get) = get {
             // An error is treated as packet loss. If the peer is down, `peer_down` ends the wait.
             let _ = wire::send_request(to, &get);
@@ -380,32 +389,58 @@ impl Fetches {
         from: Slot,
         reply: &FaultReply,
         content: &FragmentData<'_>,
+        shared: &SharedPages,
     ) {
         let Subject::PostCopy { space, index, status } = reply.subject else { return };
         let &FaultReply { request, check, fragment, .. } = reply;
         let data = PageData { request, space, index, status, page_sum: check.sum };
-        if status != PageStatus::Data {
+        if !status.has_data() {
             self.handle_reply(from, &data, &[]);
             return;
         }
         let Some(shard) = self.shards.get(usize::from(shard_of(request))) else {
             return stats::ANSWERS_STRAY.add(1);
         };
+        // Any fragment may be the last to arrive, and the lock's holder must not allocate.
+        let mut copy = (status == PageStatus::Shared).then(CachePage::new).flatten();
         let mut table = shard.table.lock();
         if !copy_fragment(&mut table, from, (&data, fragment), content) {
             return;
         }
-        let finished = table.accept(from, &data).is_some_and(|accepted| accepted.finished);
+        let Some(accepted) = table.accept(from, &data) else { return };
+        let Some(Some(page)) = accepted.payload.pages.get(usize::from(accepted.offset)) else {
+            return;
+        };
+        if let Some(copy) = &mut copy {
+            copy.bytes_mut().copy_from_slice(page.bytes());
+        }
+        let finished = accepted.finished;
         drop(table);
+        if let Some(copy) = copy {
+            shared.keep_later(from, data.name(), copy);
+        }
         if finished {
             shard.queue.wake_all();
         }
     }
 
-    /// Handles a `Held` reply whose local copy is unusable: the retransmission will ask for data.
+    /// Handles a reference to a local copy that is unusable: the retransmission will ask for data.
     pub(super) fn require_data(&self, from: Slot, data: &PageData) {
         if let Some(shard) = self.shards.get(usize::from(shard_of(data.request))) {
             shard.table.lock().require_data(from, data);
+        }
+    }
+
+    /// Repeats a request at once if it lacks only pages whose local copies were unusable.
+    pub(super) fn repeat_missed(&self, from: Slot, request: RequestId) {
+        let Some(shard) = self.shards.get(usize::from(shard_of(request))) else { return };
+        let mut table = shard.table.lock();
+        let is_asked = table.fetch(request).is_some_and(|fetch| fetch.range().source == from);
+        let is_due = is_asked && table.take_repeat(request);
+        let flags = table.get_mut(request).filter(|_| is_due).map(|(_, set)| set.flags);
+        drop(table);
+        if let Some(flags) = flags {
+            shard.send(from, request, flags);
         }
     }
 

@@ -22,6 +22,7 @@
 //!
 //! # Locks
 //! The order is `Sources::spaces`, then `TargetSpace::pages`, then the spinlocks, which never nest.
+//! The mutexes of [`shared`] are taken without the first two, and before `SourceSpace::named`.
 //! Requests and replies to faults arrive in softirq context, and frames are freed in any context,
 //! so those paths use only spinlocks and preallocated tables.
 
@@ -37,6 +38,7 @@ mod reply;
 #[cfg(feature = "selftest")]
 mod selftest;
 mod serve;
+mod shared;
 mod source;
 mod stats;
 mod stream;

@@ -1,8 +1,8 @@
 //! Builds and sends the source's replies.
 //!
 //! The reply to a fault is sent at once, in datagrams that bypass the reliable link. Replies to the
-//! stream, and `Held` replies, are batched into PAGE_DATA messages. Send errors are ignored,
-//! because the target retransmits its request.
+//! stream, and references to the target's own copies, are batched into PAGE_DATA messages. Send
+//! errors are ignored, because the target retransmits its request.
 
 use alloc::vec::Vec;
 
@@ -20,6 +20,7 @@ use netproto::{
     msg::page::{GetFlags, HeldPage, PageData, PageStatus},
     Class, RequestId, SpaceId,
 };
+use vm_remote::shared::Answer;
 
 use super::{serve::Request, stats, wire};
 use crate::net::{page_checksum, PayloadPart};
@@ -33,6 +34,8 @@ pub(super) struct ReplyBuffer {
     /// For each header, a page-sized buffer for copied data.
     contents: Vec<u8>,
     scratch: Scratch,
+    /// Whether the batch must not overtake earlier replies to the stream.
+    follows_stream: bool,
 }
 
 const EMPTY_HEADER: PageData = PageData {
@@ -49,7 +52,8 @@ impl ReplyBuffer {
         let contents = zeroed_vec(REPLY_PAGES_MAX * PAGE_LEN)?;
         let headers = [EMPTY_HEADER; REPLY_PAGES_MAX];
         let in_place = [const { None }; REPLY_PAGES_MAX];
-        Ok(Self { headers, count: 0, in_place, contents, scratch: Scratch::new()? })
+        let scratch = Scratch::new()?;
+        Ok(Self { headers, count: 0, in_place, contents, scratch, follows_stream: false })
     }
 
     /// Adds a page with data. A stable page (`Ok`) is sent in place, and any other is copied.
@@ -76,6 +80,36 @@ impl ReplyBuffer {
             }
         }
         self.add(request, offset, PageStatus::Data, page_sum);
+    }
+
+    /// Adds a page that the requester may have already, and returns whether its data is sent.
+    /// `decide` sees the copy that would be sent, which cannot change meanwhile.
+    pub(super) fn add_shared(
+        &mut self,
+        request: &Request,
+        offset: u64,
+        page: &PeekedPage,
+        decide: impl FnOnce(&[u8; PAGE_LEN]) -> Answer,
+    ) -> bool {
+        let Some(dest) = self.next_buffer().and_then(|dest| dest.first_chunk_mut()) else {
+            return false;
+        };
+        page.copy_to(dest);
+        let page_sum = page_checksum(dest);
+        let status = match decide(dest) {
+            Answer::Data => PageStatus::Data,
+            Answer::Shared => PageStatus::Shared,
+            Answer::Cached { name, follows_stream } => {
+                if let Some(dest) = dest.first_chunk_mut() {
+                    *dest = name.encode();
+                }
+                self.follows_stream |= follows_stream;
+                stats::SERVED_CACHED.add(1);
+                PageStatus::Cached
+            }
+        };
+        self.add(request, offset, status, page_sum);
+        status.has_data()
     }
 
     /// Adds a reference to a page that is swapped out to the requester.
@@ -117,7 +151,7 @@ impl ReplyBuffer {
             *dest = header;
             self.count += 1;
         }
-        let is_urgent = get.flags.contains(GetFlags::FAULT) && status != PageStatus::Held;
+        let is_urgent = get.flags.contains(GetFlags::FAULT) && !status.is_reference();
         if is_urgent {
             self.send_fault_reply(request);
         } else if self.count == REPLY_PAGES_MAX {
@@ -157,7 +191,8 @@ impl ReplyBuffer {
             *page = (*header, payload);
         }
         let is_fault = request.get.flags.contains(GetFlags::FAULT);
-        let class = if is_fault { Class::Fault } else { Class::Bulk };
+        let follows_stream = core::mem::take(&mut self.follows_stream);
+        let class = if is_fault && !follows_stream { Class::Fault } else { Class::Bulk };
         if count > 0 {
             let _ = wire::send_data(request.from, class, &pages[..count]);
         }

@@ -15,21 +15,25 @@ use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
     lock_class,
-    mm::{Mm, Peeked},
+    mm::{page::PeekedPage, Mm, Peeked},
     thread::{self, KThread},
     wait::Mode,
     Errno, Result, SpinLock, WaitQueue,
 };
 use netproto::{
-    msg::page::{GetFlags, PageGet, PageStatus},
+    msg::page::{GetFlags, PageGet, PageName, PageStatus},
     Duration, Instant, Slot,
 };
 use vm_remote::{
     limits::FETCH_PAGES_MAX,
+    shared::SourcePage,
     source::{Unanswered, Verdict},
 };
 
-use super::{fetch::to_core_duration, reply::ReplyBuffer, source::SourceSpace, stats, Postcopy};
+use super::{
+    fetch::to_core_duration, reply::ReplyBuffer, shared::SharedPages, source::SourceSpace, stats,
+    Postcopy,
+};
 use crate::{
     net::{now, timescale},
     pager::held_by,
@@ -239,10 +243,13 @@ fn serve(postcopy: &Postcopy, pending: &PendingRequest, reply: &mut ReplyBuffer)
     let request = &pending.request;
     let space = postcopy.sources.get(request.get.space);
     let verdict = space.as_ref().map_or(Verdict::Gone, |space| space.check(request.from));
-    match (verdict, space) {
-        (Verdict::Serve, Some(space)) => return read(&space, pending, SendMode::Copied, reply),
+    let shared = &postcopy.shared;
+    match (verdict, space.as_deref()) {
+        (Verdict::Serve, Some(space)) => {
+            return read(&Reader { space, shared, mode: SendMode::Copied }, pending, reply)
+        }
         (Verdict::ServeInPlace, Some(space)) => {
-            return read(&space, pending, SendMode::InPlace, reply)
+            return read(&Reader { space, shared, mode: SendMode::InPlace }, pending, reply)
         }
         (Verdict::Busy, _) => {
             stats::SERVED_BUSY.add(1);
@@ -268,15 +275,48 @@ enum SendMode {
     InPlace,
 }
 
-/// Adds the wanted pages to `reply`, and returns the mask of those that are not resident.
-fn read(
-    space: &SourceSpace,
-    pending: &PendingRequest,
+/// An address space that may be served.
+struct Reader<'a> {
+    space: &'a SourceSpace,
+    shared: &'a SharedPages,
     mode: SendMode,
-    reply: &mut ReplyBuffer,
-) -> u32 {
+}
+
+impl Reader<'_> {
+    /// Adds a resident page to `reply`, as data or as a reference to the requester's cache.
+    #[inline(never)]
+    fn add_page(&self, request: &Request, offset: u64, page: PeekedPage, reply: &mut ReplyBuffer) {
+        let &Self { space, shared, mode } = self;
+        let get = &request.get;
+        let source = SourcePage {
+            target: request.from,
+            name: PageName { space: get.space, index: get.index + offset },
+            frame: page.frame(),
+            is_shared: page.is_shared(),
+        };
+        let is_sent = if space.target_has_cache && shared.is_candidate(&source) {
+            reply.add_shared(request, offset, &page, |content| {
+                shared.answer(space, &source, content, get.flags)
+            })
+        } else {
+            let page = match mode {
+                SendMode::Copied => Err(page),
+                SendMode::InPlace => page.into_stable(),
+            };
+            reply.add_data(request, offset, page);
+            true
+        };
+        if is_sent {
+            stats::SERVED_DATA.add(1);
+            space.served.fetch_add(Mm::PAGE, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Adds the wanted pages to `reply`, and returns the mask of those that are not resident.
+fn read(reader: &Reader<'_>, pending: &PendingRequest, reply: &mut ReplyBuffer) -> u32 {
     let request = &pending.request;
-    let wanted = pending.pages & !reply_held(space, pending, reply);
+    let wanted = pending.pages & !reply_held(reader.space, pending, reply);
     let count = request.get.count.min(FETCH_PAGES_MAX);
     let (mut at, mut deferred) = (0, 0);
     while at < count {
@@ -288,7 +328,7 @@ fn read(
         while end < count && wanted & 1 << end != 0 {
             end += 1;
         }
-        deferred |= read_run(space, request, (at.into(), end.into()), mode, reply);
+        deferred |= read_run(reader, request, (at.into(), end.into()), reply);
         at = end;
     }
     deferred
@@ -319,24 +359,16 @@ fn reply_held(space: &SourceSpace, pending: &PendingRequest, reply: &mut ReplyBu
 
 /// Like [`read`], for the consecutive offsets `first..end`.
 fn read_run(
-    space: &SourceSpace,
+    reader: &Reader<'_>,
     request: &Request,
     (first, end): (u64, u64),
-    mode: SendMode,
     reply: &mut ReplyBuffer,
 ) -> u32 {
     let mut deferred = 0;
     let start = request.get.index.saturating_add(first).saturating_mul(Mm::PAGE);
-    let peeked = space.mm().peek::<PAGES_MAX>(start, end - first, |offset, page| match page {
-        Peeked::Data(page) => {
-            stats::SERVED_DATA.add(1);
-            space.served.fetch_add(Mm::PAGE, Ordering::Relaxed);
-            let page = match mode {
-                SendMode::Copied => Err(page),
-                SendMode::InPlace => page.into_stable(),
-            };
-            reply.add_data(request, first + offset, page);
-        }
+    let mm = reader.space.mm();
+    let peeked = mm.peek::<PAGES_MAX>(start, end - first, |offset, page| match page {
+        Peeked::Data(page) => reader.add_page(request, first + offset, page, reply),
         Peeked::Zero => {
             stats::SERVED_ZERO.add(1);
             reply.add_status(request, first + offset, PageStatus::Zero);

@@ -25,7 +25,13 @@ use kapi::{
 };
 use netproto::{Slot, SpaceId};
 use sched_migrate::table::Table;
-use vm_remote::source::{Phase, Release, Source, Verdict};
+use vm_remote::{
+    run::RunSet,
+    source::{Phase, Release, Source, Verdict},
+};
+
+use super::shared::CLUSTER_VERSION;
+use crate::net;
 
 /// Called on the workqueue when an address space has been released. It may sleep.
 pub(crate) type OnRelease = Box<dyn FnOnce(Release) + Send>;
@@ -39,6 +45,10 @@ pub(super) struct SourceSpace {
     on_release: Mutex<Option<OnRelease>>,
     /// The bytes of page data that have been served.
     pub(super) served: AtomicU64,
+    /// Whether the target's release can keep shared pages.
+    pub(super) target_has_cache: bool,
+    /// The pages that have been sent as `Shared`.
+    pub(super) named: Mutex<RunSet>,
     _hold: ModuleRef,
 }
 
@@ -101,12 +111,15 @@ impl Sources {
         target: Slot,
         on_release: OnRelease,
     ) -> Result<SpaceId> {
+        let version = net::peer(target).map(|(_, info, _)| info.module_version);
         let space = SourceSpace {
             mm,
             swappable,
             state: SpinLock::new(lock_class!(c"holon-source"), Source::new(target))?,
             on_release: Mutex::new(lock_class!(c"holon-release"), Some(on_release))?,
             served: AtomicU64::new(0),
+            target_has_cache: version.is_some_and(|version| version >= CLUSTER_VERSION),
+            named: Mutex::new(lock_class!(c"holon-named"), RunSet::new())?,
             _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         };
         let id = self.next.fetch_add(1, Ordering::Relaxed);

@@ -50,6 +50,16 @@ counters! {
     pub(super) static SERVED_HELD: c"served_held";
     /// Pages that needed no transfer because the source had swapped them out to this node.
     pub(super) static PAGES_HELD: c"pages_held";
+    /// Pages that were not sent because the requester had received them for a forked process.
+    pub(super) static SERVED_CACHED: c"served_cached";
+    /// Pages that were copied from the cache of pages that forked processes share.
+    pub(super) static PAGES_CACHED: c"pages_cached";
+    /// Replies that referred to a page which was not in that cache.
+    pub(super) static PAGES_MISSED: c"pages_missed";
+    /// The current number of pages in that cache.
+    pub(super) static SHARED_CACHED: c"shared_cached";
+    /// The current number of pages that this node expects in the caches of other nodes.
+    pub(super) static SHARED_SENT: c"shared_sent";
     /// Pages that were reported as zero-filled.
     pub(super) static SERVED_ZERO: c"served_zero";
     /// Pages that were reported as gone.

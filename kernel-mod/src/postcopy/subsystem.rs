@@ -9,7 +9,7 @@ use kapi::{
 use netproto::{
     fault_reply::FaultReply,
     msg::{
-        page::{HeldPage, PageData, PageGet, PageStatus},
+        page::{HeldPage, PageData, PageGet, PageName, PageStatus},
         space::Done,
     },
     Kind, Message, Slot,
@@ -18,9 +18,9 @@ use vm_remote::target::Loss;
 
 #[cfg(feature = "selftest")]
 use super::selftest;
-use super::{fetch, serve, source, stats, stream, sysctls, target};
+use super::{fetch, serve, shared, source, stats, stream, sysctls, target};
 use crate::{
-    base::subsystem::Subsystem,
+    base::{stats::Counter, subsystem::Subsystem},
     net::{self, Down, FragmentData},
     pager,
 };
@@ -30,6 +30,7 @@ pub(super) struct Postcopy {
     pub(super) targets: target::Targets,
     pub(super) sources: source::Sources,
     pub(super) server: serve::Server,
+    pub(super) shared: shared::SharedPages,
     pub(super) threads: Mutex<Vec<KThread>>,
     pub(super) table: Mutex<Option<Table>>,
 }
@@ -60,6 +61,7 @@ fn load() -> Result {
         targets: target::Targets::new()?,
         sources: source::Sources::new()?,
         server: serve::Server::new()?,
+        shared: shared::SharedPages::new()?,
         threads: Mutex::new(lock_class!(c"holon-postcopy-threads"), Vec::new())?,
         table: Mutex::new(lock_class!(c"holon-postcopy-table"), None)?,
     })?;
@@ -67,7 +69,8 @@ fn load() -> Result {
     #[cfg(feature = "selftest")]
     selftest::load()?;
     let mut threads = postcopy.threads.lock();
-    threads.try_reserve(serve::THREADS + stream::THREADS)?;
+    threads.try_reserve(serve::THREADS + stream::THREADS + shared::THREADS)?;
+    shared::start(postcopy, &mut threads)?;
     serve::start(postcopy, &mut threads)?;
     stream::start(postcopy, &mut threads)
 }
@@ -96,23 +99,41 @@ fn held() -> u64 {
     spaces
 }
 
-/// Handles one page of a PAGE_DATA message. A `Held` reply has no data: the source had swapped the
-/// page out to this node, so it is read from the local copy.
+/// Handles one page of a PAGE_DATA message. A reference has no data: the page is read from this
+/// node's copy, which the source had swapped out here or sent for another process.
 fn handle_page_data(postcopy: &Postcopy, from: Slot, data: &PageData, content: &[u8]) {
-    if data.status != PageStatus::Held {
-        postcopy.fetches.handle_reply(from, data, content);
-        return;
-    }
-    let Ok(held) = HeldPage::decode(content) else { return stats::ANSWERS_STRAY.add(1) };
-    let mut take = |page: &[u8; PAGE_LEN]| {
-        // `with_held` has already verified the checksum.
+    let Postcopy { fetches, shared, .. } = postcopy;
+    // The checksum of a local copy has been verified before this is called.
+    let take = |page: &[u8; PAGE_LEN], counter: &Counter| {
         let data = PageData { status: PageStatus::Data, ..*data };
-        if postcopy.fetches.handle_reply(from, &data, page) {
-            stats::PAGES_HELD.add(1);
+        counter.add(u64::from(fetches.handle_reply(from, &data, page)));
+    };
+    let is_usable = match data.status {
+        PageStatus::Held => {
+            let Ok(held) = HeldPage::decode(content) else { return stats::ANSWERS_STRAY.add(1) };
+            let mut take = |page: &[u8; PAGE_LEN]| take(page, &stats::PAGES_HELD);
+            pager::with_held(from, (&held, data.page_sum), &mut take)
+        }
+        PageStatus::Cached => {
+            let Ok(name) = PageName::decode(content) else { return stats::ANSWERS_STRAY.add(1) };
+            let take = |page: &[u8; PAGE_LEN]| take(page, &stats::PAGES_CACHED);
+            let is_cached = shared.with_cached(from, (name, data.page_sum), take);
+            stats::PAGES_MISSED.add(u64::from(!is_cached));
+            is_cached
+        }
+        PageStatus::Shared => {
+            if fetches.handle_reply(from, data, content) {
+                shared.keep(from, data, content);
+            }
+            true
+        }
+        PageStatus::Data | PageStatus::Zero | PageStatus::Gone | PageStatus::Busy => {
+            fetches.handle_reply(from, data, content);
+            true
         }
     };
-    if !pager::with_held(from, (&held, data.page_sum), &mut take) {
-        postcopy.fetches.require_data(from, data);
+    if !is_usable {
+        fetches.require_data(from, data);
     }
 }
 
@@ -126,7 +147,7 @@ pub(crate) fn handle_request(from: Slot, get: PageGet) {
 /// Handles one datagram of the reply to a fault. Runs in softirq context.
 pub(crate) fn handle_fault_reply(from: Slot, piece: &FaultReply, content: &FragmentData<'_>) {
     if let Some(postcopy) = POSTCOPY.get() {
-        postcopy.fetches.handle_fragment(from, piece, content);
+        postcopy.fetches.handle_fragment(from, piece, content, &postcopy.shared);
     }
 }
 
@@ -134,10 +155,14 @@ fn message(message: Message) {
     let Some(postcopy) = POSTCOPY.get() else { return };
     match message.kind {
         Kind::PAGE_DATA => {
-            let from = message.from;
+            let (from, mut request) = (message.from, None);
             net::for_each_page(&message, |data, content| {
-                handle_page_data(postcopy, from, data, content)
+                handle_page_data(postcopy, from, data, content);
+                request = Some(data.request);
             });
+            if let Some(request) = request {
+                postcopy.fetches.repeat_missed(from, request);
+            }
             net::recycle(message.payload);
         }
         Kind::SPACE_DONE => match Done::decode(&message.payload) {
@@ -154,4 +179,5 @@ fn peer_down(slot: Slot, _down: Down) {
     let Some(postcopy) = POSTCOPY.get() else { return };
     postcopy.targets.lose_all(slot, Loss::PeerDown, &postcopy.fetches);
     postcopy.sources.peer_down(slot);
+    postcopy.shared.peer_down(slot);
 }

@@ -28,6 +28,9 @@ static RETRY_LONGEST_MS: AtomicU64 = AtomicU64::new(250);
 static GIVE_UP_MS: AtomicU64 = AtomicU64::new(30_000);
 /// If 1, a moved process's memory is fetched in the background. If 0, only page faults fetch it.
 static STREAM: AtomicU64 = AtomicU64::new(1);
+/// Time, in milliseconds, for which a page that forked processes share is kept after its last use,
+/// so that it need not be sent again. If 0, each process fetches its own copy.
+static SHARED_KEEP_MS: AtomicU64 = AtomicU64::new(60_000);
 
 static LATENCY: TextFn = stats::latency_text;
 static POOL: TextFn = |out| {
@@ -45,7 +48,7 @@ static SPACES: TextFn = |out: &mut dyn Write| {
 /// Registers the sysctls, which exist until the table is dropped.
 pub(super) fn table() -> Result<Table> {
     let mut entries = Vec::new();
-    entries.try_reserve(stats::ALL.len() + 8)?;
+    entries.try_reserve(stats::ALL.len() + 9)?;
     entries.extend(stats::ALL.iter().map(|counter| counter.entry()));
     let texts = [(c"fault_latency", &LATENCY), (c"pool", &POOL), (c"spaces", &SPACES)];
     entries.extend(texts.map(|(name, text)| Entry { name, value: Value::Text(text) }));
@@ -55,6 +58,7 @@ pub(super) fn table() -> Result<Table> {
         (c"retry_longest_ms", &RETRY_LONGEST_MS, 1, 60_000),
         (c"give_up_ms", &GIVE_UP_MS, 100, 3_600_000),
         (c"stream", &STREAM, 0, 1),
+        (c"shared_keep_ms", &SHARED_KEEP_MS, 0, 3_600_000),
     ];
     entries.extend(
         tunables
@@ -68,6 +72,10 @@ pub(super) fn policy() -> Policy {
     let ms = |value: &AtomicU64| Duration::from_ms(value.load(Ordering::Relaxed));
     Policy { first: ms(&RETRY_FIRST_MS), longest: ms(&RETRY_LONGEST_MS), give_up: ms(&GIVE_UP_MS) }
         .scaled(u64::from(net::timescale()))
+}
+
+pub(super) fn shared_lifetime() -> Duration {
+    Duration::from_ms(SHARED_KEEP_MS.load(Ordering::Relaxed))
 }
 
 pub(super) fn is_stream_enabled() -> bool {

@@ -19,7 +19,7 @@ bitflags! {
         const STREAM = 2;
         /// A retransmission. The path may be dropping large datagrams.
         const RETRY = 4;
-        /// The data is required, because a [`PageStatus::Held`] reply could not be used.
+        /// The data is required, because the requester could not use its own copy.
         const DATA_REQUIRED = 8;
     }
 }
@@ -111,14 +111,33 @@ pub enum PageStatus {
     /// The source has swapped the page out to the requester, and a [`HeldPage`] follows. Never sent
     /// for a request with [`GetFlags::DATA_REQUIRED`].
     Held,
+    /// Like `Data`, but other processes share the page, so the requester should keep a copy under
+    /// [`PageData::name`]. Since cluster version 10.
+    Shared,
+    /// The page equals one that was sent as `Shared`, whose [`PageName`] follows. Never sent for a
+    /// request with [`GetFlags::DATA_REQUIRED`]. Since cluster version 10.
+    Cached,
 }
 
 impl PageStatus {
+    /// Whether the page's data follows.
+    #[must_use]
+    pub const fn has_data(self) -> bool {
+        matches!(self, Self::Data | Self::Shared)
+    }
+
+    /// Whether the reply refers to a copy on the requester. Such a reply always uses the link.
+    #[must_use]
+    pub const fn is_reference(self) -> bool {
+        matches!(self, Self::Held | Self::Cached)
+    }
+
     /// The number of bytes that follow the header.
     #[must_use]
     pub const fn content_len(self) -> usize {
         match self {
-            Self::Data => PAGE_LEN,
+            Self::Data | Self::Shared => PAGE_LEN,
+            Self::Cached => PageName::LEN,
             Self::Held => HeldPage::LEN,
             Self::Zero | Self::Gone | Self::Busy => 0,
         }
@@ -131,6 +150,8 @@ impl PageStatus {
             Self::Gone => 3,
             Self::Busy => 4,
             Self::Held => 5,
+            Self::Shared => 6,
+            Self::Cached => 7,
         }
     }
 
@@ -141,6 +162,8 @@ impl PageStatus {
             3 => Self::Gone,
             4 => Self::Busy,
             5 => Self::Held,
+            6 => Self::Shared,
+            7 => Self::Cached,
             _ => return None,
         })
     }
@@ -175,6 +198,12 @@ struct DataWire {
 impl PageData {
     /// The encoded length of the header.
     pub const LEN: usize = PAGE_HEADER_LEN;
+
+    /// The name under which the page of a [`PageStatus::Shared`] reply is kept.
+    #[must_use]
+    pub const fn name(&self) -> PageName {
+        PageName { space: self.space, index: self.index }
+    }
 
     /// Encodes the header.
     #[must_use]
@@ -227,6 +256,35 @@ impl PageData {
             page_sum: wire.page_sum.get(),
         };
         Ok((header, content, rest))
+    }
+}
+
+/// Identifies a page that was sent as [`PageStatus::Shared`], by the header of that reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PageName {
+    /// The address space, which may have been released since.
+    pub space: SpaceId,
+    /// The page number.
+    pub index: u64,
+}
+
+impl PageName {
+    /// The encoded length.
+    pub const LEN: usize = 16;
+
+    /// Encodes the payload.
+    #[must_use]
+    pub fn encode(&self) -> [u8; Self::LEN] {
+        transmute!([U64::new(self.space.0), U64::new(self.index)])
+    }
+
+    /// Decodes the name.
+    ///
+    /// # Errors
+    /// The length is invalid.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let [space, index]: &[U64; 2] = exact(bytes)?;
+        Ok(Self { space: SpaceId(space.get()), index: index.get() })
     }
 }
 

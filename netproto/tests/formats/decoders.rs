@@ -260,6 +260,8 @@ fn other(kind: u16, bytes: &[u8]) -> Read {
                 PageStatus::Gone => 3,
                 PageStatus::Busy => 4,
                 PageStatus::Held => 5,
+                PageStatus::Shared => 6,
+                PageStatus::Cached => 7,
             };
             let values = vec![it.request.0, it.space.0, it.index, it.page_sum.into(), status];
             Some((values, [&it.encode(), content].concat()))

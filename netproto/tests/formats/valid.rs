@@ -35,8 +35,8 @@ pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
             Vec::new()
         }
         "fault reply" => {
-            let (sort, status) = [(1, 1), (1, 3), (2, 1), (2, 4)][rng.index(4)];
-            let count = if status == 1 { 1 + rng.below(4) } else { 0 };
+            let (sort, status) = [(1, 1), (1, 3), (1, 6), (2, 1), (2, 4)][rng.index(5)];
+            let count = if [1, 6].contains(&status) { 1 + rng.below(4) } else { 0 };
             // With at least 16 bytes, no fragment is empty.
             let len = [4096, 16 + rng.below(4000)][if sort == 1 { 0 } else { rng.index(2) }];
             put(&mut header, 24, 2, if count == 0 { 0 } else { len });
@@ -54,8 +54,8 @@ pub(crate) fn message(kind: u16, format: &Format, rng: &mut Rng) -> Vec<u8> {
             put(&mut header, 16, 8, index);
             Vec::new()
         }
-        "PAGE_DATA" if header[28] == 1 => noise(4096, rng),
-        "PAGE_DATA" if header[28] == 5 => noise(16, rng),
+        "PAGE_DATA" if [1, 6].contains(&header[28]) => noise(4096, rng),
+        "PAGE_DATA" if [5, 7].contains(&header[28]) => noise(16, rng),
         "PAGE_DATA" => {
             put(&mut header, 24, 4, 0);
             Vec::new()

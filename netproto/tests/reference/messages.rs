@@ -53,8 +53,8 @@ fn page_get(header: &[u8], rest: &[u8]) -> bool {
 
 fn page_data(header: &[u8], rest: &[u8]) -> bool {
     match header[28] {
-        1 => rest.len() == PAGE_LEN,
-        5 => rest.len() == 16,
+        1 | 6 => rest.len() == PAGE_LEN,
+        5 | 7 => rest.len() == 16,
         _ => rest.is_empty() && number(header, 24, 4) == 0,
     }
 }
@@ -386,7 +386,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
             field(8, 8, Any),
             field(16, 8, From(0, (1 << 52) - 1)),
             field(24, 4, Any),
-            field(28, 1, From(1, 5)),
+            field(28, 1, From(1, 7)),
             field(29, 3, Zero),
         ],
         page_data,
@@ -460,13 +460,13 @@ pub(crate) const HELD: u16 = 6;
 fn fragment(header: &[u8], rest: &[u8]) -> bool {
     let (name, index) = (number(header, 0, 8), number(header, 8, 8));
     let is_page = match number(header, 20, 1) {
-        1 => index < 1 << 52 && number(header, 21, 1) <= 4,
+        1 => index < 1 << 52 && number(header, 21, 1) != 5,
         _ => index != 0 && name < 1 << 32,
     };
     let (fragment, count) = (number(header, 22, 1), number(header, 23, 1));
     let len = number(header, 24, 2);
     let is_part = match (number(header, 21, 1), number(header, 20, 1)) {
-        (1, 1) => fragment < count && len == 4096,
+        (1 | 6, 1) => fragment < count && len == 4096,
         // No fragment is empty.
         (1, _) => fragment < count && fragment * len.div_ceil(count) < len,
         _ => fragment == 0 && count == 0 && len == 0 && number(header, 16, 4) == 0,

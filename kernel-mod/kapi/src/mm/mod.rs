@@ -6,6 +6,7 @@
 
 pub mod accessed;
 mod address_space;
+pub mod cache_page;
 pub mod compress;
 pub mod evict;
 mod fill;

@@ -350,6 +350,18 @@ impl PeekedPage {
         Ok(StablePage::new(core::mem::ManuallyDrop::new(self).raw))
     }
 
+    /// The number of the page's physical frame.
+    pub fn frame(&self) -> u64 {
+        // SAFETY: the page is referenced.
+        unsafe { raw::kpi_page_frame(self.raw.as_ptr()) }
+    }
+
+    /// Whether the page is anonymous, and probably mapped by several address spaces.
+    pub fn is_shared(&self) -> bool {
+        // SAFETY: the page is referenced.
+        unsafe { raw::kpi_page_is_shared(self.raw.as_ptr()) }
+    }
+
     /// Copies the data. It cannot be borrowed, because DMA or a write to the file may change it.
     pub fn copy_to(&self, to: &mut [u8; PAGE_LEN]) {
         // SAFETY: the page is referenced and in the direct map, and `to` is a separate buffer of

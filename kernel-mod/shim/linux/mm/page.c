@@ -2,6 +2,8 @@
 /* Allocation and reference counting of pages in RAM. */
 #include <linux/gfp.h>
 #include <linux/highmem.h>
+#include <linux/siphash.h>
+#include <linux/vmstat.h>
 
 #include "internal.h"
 
@@ -57,4 +59,38 @@ void *kpi_page_addr(struct page *page)
 void kpi_page_zero(struct page *page)
 {
 	clear_highpage(page);
+}
+
+u64 kpi_page_frame(struct page *page)
+{
+	return page_to_pfn(page);
+}
+
+bool kpi_page_is_shared(struct page *page)
+{
+	struct folio *folio = page_folio(page);
+
+	return folio_test_anon(folio) && folio_maybe_mapped_shared(folio);
+}
+
+u64 kpi_page_digest(const u8 *data, u64 key0, u64 key1)
+{
+	const siphash_key_t key = { { key0, key1 } };
+
+	return siphash(data, PAGE_SIZE, &key);
+}
+
+struct page *kpi_cache_page_alloc(void)
+{
+	struct page *page = alloc_page(GFP_NOWAIT | __GFP_NOMEMALLOC);
+
+	if (page)
+		mod_node_page_state(page_pgdat(page), NR_KERNEL_MISC_RECLAIMABLE, 1);
+	return page;
+}
+
+void kpi_cache_page_free(struct page *page)
+{
+	mod_node_page_state(page_pgdat(page), NR_KERNEL_MISC_RECLAIMABLE, -1);
+	__free_page(page);
 }
