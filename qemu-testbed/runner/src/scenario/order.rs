@@ -48,6 +48,7 @@ const ORDER: &[&[Scenario]] = &[
         long("speed-hot-pages", moves::hot::run).packaged(),
         quick("speed-start", speed::start::run),
         long("speed-stream", speed::stream::run),
+        long("speed-stream-forked", speed::forked::run),
         long("move-find", moves::find),
         long("move-vector", moves::vector),
         long("move-calls", moves::waits::calls),
