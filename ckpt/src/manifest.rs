@@ -16,11 +16,11 @@ use crate::object::fd::Files;
 use crate::object::file_pages::FilePages;
 use crate::object::fs::{Exe, Fs};
 use crate::object::mm::Mm;
-use crate::object::pagemap::Pagemap;
+use crate::object::pagemap::{PageRange, Pagemap};
 use crate::object::process_state::ProcessState;
 use crate::object::subject::{ImageKind, Subject};
 use crate::object::task::Task;
-use crate::object::vma::Vmas;
+use crate::object::vma::{VmaKind, Vmas};
 
 /// The state from which a target prepares a restore. It is sent in PREPARE messages, and read by
 /// both the module and the restore helper.
@@ -162,6 +162,13 @@ impl Manifest {
 }
 
 impl Memory {
+    /// The listed pages that lie in private mappings of files, in ascending order.
+    pub fn written_file_pages(&self) -> impl Iterator<Item = PageRange> + '_ {
+        let page_len = crate::limits::PAGE_LEN;
+        let private = self.vmas.0.iter().filter(|it| matches!(it.kind, VmaKind::FilePrivate(_)));
+        private.flat_map(move |vma| self.pagemap.within(vma.start / page_len, vma.end / page_len))
+    }
+
     /// Removes the pages of mappings that the process has created since its mappings were listed.
     pub fn clip(&mut self) -> Result<(), TryReserveError> {
         if self.check_pagemap().is_ok() {

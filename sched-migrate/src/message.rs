@@ -22,6 +22,8 @@ pub struct Offer {
     pub is_of_own_job: bool,
     /// The number of pages that its manifests list, which extends the timeouts.
     pub pages: u64,
+    /// How many of them the receiver has to copy during the freeze, which extends that further.
+    pub copied: u64,
 }
 
 /// All messages other than image fragments.

@@ -44,6 +44,7 @@ pub(crate) struct Start {
     pub(crate) epoch: Epoch,
     pub(crate) freezes_first: bool,
     pub(crate) pages: u64,
+    pub(crate) copied: u64,
 }
 
 /// The kind of a migration.
@@ -146,8 +147,9 @@ impl Source {
         self.start.epoch
     }
 
-    pub(crate) const fn pages(&self) -> u64 {
-        self.start.pages
+    /// The timeouts for the size of its tree.
+    pub(crate) const fn timing(&self, base: Timing) -> Timing {
+        base.for_pages(self.start.pages).with_copy(self.start.copied)
     }
 
     /// The attempt that is under way.

@@ -50,6 +50,11 @@ impl Target {
         &self.offer
     }
 
+    /// The timeouts for the size of its tree.
+    pub(crate) const fn timing(&self, base: Timing) -> Timing {
+        base.for_pages(self.offer.pages).with_copy(self.offer.copied)
+    }
+
     /// The source node.
     pub const fn source(&self) -> Slot {
         self.source

@@ -33,6 +33,9 @@ pub struct Timing {
     pub step_per_mib: Duration,
     /// What each MiB adds to [`Self::fetch`]. This is a little less than the rate of 1 Gbit/s.
     pub fetch_per_mib: Duration,
+    /// What each MiB that the target copies during the freeze adds to [`Self::commit`] and
+    /// [`Self::apply`]. Few of its pages are in flight at once, and each is written by itself.
+    pub copy_per_mib: Duration,
 }
 
 impl Timing {
@@ -50,6 +53,7 @@ impl Timing {
             apply: Duration::from_ms(2_000),
             step_per_mib: Duration::from_ms(2),
             fetch_per_mib: Duration::from_ms(10),
+            copy_per_mib: Duration::from_ms(50),
         }
     }
 
@@ -67,6 +71,17 @@ impl Timing {
             apply: self.apply.plus(step),
             ..self
         }
+    }
+
+    /// The time for copying this many pages during the freeze.
+    pub const fn copy_time(self, pages: u64) -> Duration {
+        self.copy_per_mib.times(pages / PAGES_PER_MIB)
+    }
+
+    /// The timeouts for a move that copies this many pages during the freeze.
+    pub const fn with_copy(self, pages: u64) -> Self {
+        let copy = self.copy_time(pages);
+        Self { commit: self.commit.plus(copy), apply: self.apply.plus(copy), ..self }
     }
 
     /// What this many pages add to the time that a requester allows for a whole move.
@@ -91,6 +106,7 @@ impl Timing {
             apply: scale(self.apply),
             step_per_mib: scale(self.step_per_mib),
             fetch_per_mib: scale(self.fetch_per_mib),
+            copy_per_mib: scale(self.copy_per_mib),
         }
     }
 }

@@ -43,6 +43,7 @@ fn offer(count: u64, pid: u32) -> Offer {
         epoch: Epoch(5),
         is_of_own_job: false,
         pages: 0,
+        copied: 0,
     }
 }
 
@@ -260,6 +261,7 @@ fn request(pid: u32, target: u8) -> Request {
         fetching: false,
         freezes_first: false,
         pages: 0,
+        copied: 0,
     }
 }
 
@@ -520,4 +522,35 @@ fn a_target_allows_time_for_the_size_of_a_tree() {
     pass(&mut node, &mut now, 60);
     node.handle_timeout(node.poll_timeout().expect("a bound"));
     assert!(matches!(effects(&mut node)[..], [Effect::Discard { .. }]));
+}
+
+/// 600 MiB, which take 24 s at 25 MiB/s.
+const WRITTEN: u64 = 600 << 8;
+
+#[test]
+fn a_source_allows_time_for_the_pages_that_are_copied_in_the_freeze() {
+    let commit_time = |copied| {
+        let mut node = mover();
+        let asked = Request { pages: WRITTEN, copied, ..request(10, 1) };
+        let attempt = node.start(NOW, asked).expect("started");
+        node.handle_message(NOW, slot(1), Message::Prepared(Prepared { attempt }));
+        node.frozen(NOW, attempt);
+        assert!(matches!(effects(&mut node).pop(), Some(Effect::SendFreezeImage { .. })));
+        node.poll_timeout().expect("a bound").since(NOW).as_ms()
+    };
+    assert!((24_000..60_000).contains(&commit_time(WRITTEN)));
+    assert!(commit_time(0) < 4000, "other memory is not copied");
+}
+
+#[test]
+fn a_target_allows_time_for_the_pages_that_it_copies_in_the_freeze() {
+    for (copied, survives) in [(WRITTEN, true), (0, false)] {
+        let (mut node, taken) = (mover(), Offer { pages: WRITTEN, copied, ..offer(1, 10) });
+        assert_eq!(refusal(&mut node, taken), None);
+        node.restored(NOW, taken.attempt);
+        node.handle_freeze_image(NOW, slot(1), taken.attempt);
+        effects(&mut node);
+        node.handle_timeout(NOW.after(Duration::from_ms(24_000)));
+        assert_eq!(effects(&mut node).is_empty(), survives);
+    }
 }

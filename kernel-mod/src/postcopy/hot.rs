@@ -14,6 +14,7 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{msg::page::GetFlags, Duration, Instant, RequestId};
+use sched_migrate::Timing;
 use vm_remote::{
     fetch::PageRequest, huge::HugeFetch, limits::FETCH_PAGES_MAX, run::RunSet, tag::Tag,
 };
@@ -84,7 +85,8 @@ pub(super) fn copy(
     wanted.try_reserve_exact(pages.pages() as usize)?;
     let numbers = pages.iter().flat_map(|run| run.first()..run.end());
     wanted.extend(numbers.map(|page| Wanted { page, frame: 0, tag: 0 }));
-    let deadline = now().after(sysctls::policy().give_up);
+    let copy_time = Timing::standard().scaled(timescale()).copy_time(pages.pages());
+    let deadline = now().after(sysctls::policy().give_up.plus(copy_time));
     let limits = Limits { processes, deadline, waits_for_room: true };
     transfer(fetches, space, &wanted, limits, |flight| hand_over(flight, &mut write))
 }

@@ -112,7 +112,7 @@ impl Mover {
         let mut context = source::Context {
             now: self.now,
             own,
-            timing: &self.config.timing.for_pages(source.pages()),
+            timing: &source.timing(self.config.timing),
             next_attempt: &mut next_attempt,
             effects: &mut self.effects,
         };
@@ -153,7 +153,7 @@ impl Mover {
         let mut context = target::Context {
             now: self.now,
             own: self.config.own,
-            timing: &self.config.timing.for_pages(target.offer().pages),
+            timing: &target.timing(self.config.timing),
             effects: &mut self.effects,
         };
         input(target, &mut context);

@@ -143,6 +143,7 @@ impl World {
                 fetching: true,
                 freezes_first: false,
                 pages: 0,
+                copied: 0,
             };
             mover.start(now, asked).expect("a start");
             mover.ended(now, process);

@@ -35,6 +35,7 @@ impl World {
             fetching,
             freezes_first: false,
             pages: 0,
+            copied: 0,
         };
         let started = self.node(at).mover.start(now, asked);
         let life = self.node(at).life;

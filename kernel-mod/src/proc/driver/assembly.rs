@@ -164,6 +164,7 @@ impl Assemblies {
             epoch: header.epoch,
             is_of_own_job: admission::is_of_own_job(proc, header.process),
             pages: 0,
+            copied: 0,
         };
         if header.offset == 0 {
             let refusal = with_mover(proc, |mover, _| mover.precheck(from, &offer)).flatten();
@@ -275,7 +276,11 @@ fn add_incoming(
         _ => Arrival::Guest,
     };
     admission::admit(proc, offer.process, &manifests)?;
-    offer.pages = manifests.iter().filter_map(Manifest::memory).map(|it| it.pagemap.pages()).sum();
+    let memories = || manifests.iter().filter_map(Manifest::memory);
+    offer.pages = memories().map(|it| it.pagemap.pages()).sum();
+    if !Mm::has_file_device_pages() {
+        offer.copied = memories().flat_map(|it| it.written_file_pages()).map(|it| it.count).sum();
+    }
     insert(proc, from, offer, into, manifests, bytes).map_err(|_| Failure::NoMemory)
 }
 

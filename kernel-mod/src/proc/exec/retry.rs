@@ -99,6 +99,7 @@ fn restart_remotely(
         fetching: false,
         freezes_first: false,
         pages: 0,
+        copied: 0,
     };
     let started = with_mover(proc, |mover, now| mover.start(now, request));
     // Until this node has been configured, no peer is up.

@@ -6,7 +6,8 @@ use core::{sync::atomic::Ordering, time::Duration};
 use kapi::{
     alloc::collected,
     clock,
-    task::{current, Task},
+    mm::{vm_flags, Mm},
+    task::{current, Mapping, Task},
     Result,
 };
 use netproto::{GlobalPid, RequestId, Slot};
@@ -89,6 +90,21 @@ pub(crate) struct Preliminaries {
     watched: Vec<Task>,
     /// The private pages of all processes.
     pages: u64,
+    /// The most of them that a target may have to copy during the freeze.
+    copied: u64,
+}
+
+/// An upper bound on the written pages in private mappings of files. A target without device pages
+/// in such mappings copies them during the freeze, and the source cannot tell whether it is one.
+fn written_file_pages_max(member: &Member) -> u64 {
+    // The last two remain after `mprotect` has made a written mapping read-only.
+    let written = vm_flags::WRITE | vm_flags::ACCOUNT | vm_flags::NORESERVE;
+    let may_have_any = |it: &&Mapping| {
+        it.file.is_some() && it.flags & vm_flags::MAYSHARE == 0 && it.flags & written != 0
+    };
+    let mappings = member.snapshot.mappings.iter().filter(may_have_any);
+    let bytes: u64 = mappings.map(|it| it.end - it.start).sum();
+    (bytes / Mm::PAGE).min(member.snapshot.mm.private_pages())
 }
 
 /// Returns the process and its job's init, if it runs on this node and its tree can move.
@@ -135,7 +151,8 @@ pub(crate) fn check_movable(
     let stored =
         Some(stored).filter(|it| matches!(cause, Cause::Requested { .. }) && !it.is_empty());
     let pages = members.all.iter().map(|it| it.snapshot.mm.private_pages()).sum();
-    let first = Preliminaries { stored, watched: hot::candidates(&members, cause), pages };
+    let copied = members.all.iter().map(written_file_pages_max).sum();
+    let first = Preliminaries { stored, watched: hot::candidates(&members, cause), pages, copied };
     blockers::shape(&members).map_or(Ok((task, init, first)), |obstacles| Err(obstacles.into()))
 }
 
@@ -161,7 +178,7 @@ pub(crate) fn start_if_movable(
 fn start(
     proc: &'static Runtime,
     process: GlobalPid,
-    (task, init, Preliminaries { stored, watched, pages }): (Task, Task, Preliminaries),
+    (task, init, Preliminaries { stored, watched, pages, copied }): (Task, Task, Preliminaries),
     (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
@@ -178,7 +195,7 @@ fn start(
     let what = OutgoingKind::Tree { is_adopted, cause };
     let outgoing = Outgoing::new(process, task.clone(), init, id, what).map_err(dump_failure)?;
     let timing = Timing::standard().scaled(net::timescale());
-    let extra_ns = timing.extra_for(pages).as_ns();
+    let extra_ns = timing.extra_for(pages).plus(timing.copy_time(copied)).as_ns();
     outgoing.extra_ns.store(extra_ns, Ordering::Relaxed);
     outgoing.set_deadline(until_ns.saturating_add(extra_ns));
     let spaces = {
@@ -198,7 +215,8 @@ fn start(
     };
     let fetching = !spaces.is_empty() || stored.is_some() || !watched.is_empty();
     let (request, work, freezes_first) = (RequestId(id), Work::Running, is_relocation);
-    let request = Request { request, process, work, target, fetching, freezes_first, pages };
+    let request =
+        Request { request, process, work, target, fetching, freezes_first, pages, copied };
     // Until this node has been configured, no peer is up.
     let started = with_mover(proc, |mover, now| mover.start(now, request))
         .unwrap_or(Err(Failure::TargetDown));

@@ -89,10 +89,8 @@ fn insert_and_copy(
 /// The manifest's pages in those private file mappings that the freeze image keeps.
 fn listed_file_pages(memory: &Memory, part: &FreezeImage) -> Result<Pagemap> {
     let (mut listed, mut unmapped) = (Pagemap::new(), Pagemap::new());
-    for vma in memory.vmas.0.iter().filter(|it| matches!(it.kind, VmaKind::FilePrivate(_))) {
-        for range in memory.pagemap.within(vma.start / Mm::PAGE, vma.end / Mm::PAGE) {
-            listed.push(range.start, range.count)?;
-        }
+    for range in memory.written_file_pages() {
+        listed.push(range.start, range.count)?;
     }
     for span in &part.change.unmap {
         unmapped.push(span.start / Mm::PAGE, (span.end - span.start) / Mm::PAGE)?;

@@ -65,6 +65,7 @@ impl Cluster {
             epoch: head.epoch,
             is_of_own_job: false,
             pages: 0,
+            copied: 0,
         };
         let life = self.life(node);
         let key = (from, head.attempt);
@@ -161,8 +162,16 @@ impl Cluster {
     fn work(&mut self, node: usize, effect: Effect) {
         match effect {
             Effect::Prepare { attempt, process, kind, target, origin, epoch } => {
-                let offer =
-                    Offer { attempt, process, kind, origin, epoch, is_of_own_job: false, pages: 0 };
+                let offer = Offer {
+                    attempt,
+                    process,
+                    kind,
+                    origin,
+                    epoch,
+                    is_of_own_job: false,
+                    pages: 0,
+                    copied: 0,
+                };
                 let local = if self.rng.chance(self.options.failure_ppm) {
                     Local::CaptureFailed(attempt)
                 } else {
