@@ -181,6 +181,7 @@ bool kapi_inode_in_term(void *node);
 u64 kapi_inode_stall_ns(void *node); /* writeback without progress for so long is stalled */
 void kapi_inode_attr(void *node, struct kpi_attr *out);
 void kapi_inode_count_cached(void *node, u64 moved_pages, u64 copied_pages);
+void kapi_inode_count_major_fault(void *node);
 /* May sleep: */
 bool kapi_inode_content(void *node, struct kpi_content *out);
 int kapi_inode_renew(void *node);

@@ -13,6 +13,8 @@ counters! {
     pub(super) static READ_BYTES: c"read_bytes";
     /// Bytes of pages that had been requested before a sequential reader needed them.
     pub(super) static AHEAD_BYTES: c"ahead_bytes";
+    /// Page faults on mapped files that had to wait for a read.
+    pub(super) static MAJOR_FAULTS: c"major_faults";
     /// Instructions and futex calls on uncached mappings that this node forwarded.
     pub(super) static MEMORY_ACCESSES: c"memory_accesses";
     pub(super) static FUTEX_CALLS: c"futex_calls";

@@ -16,6 +16,7 @@ PORT = 7831
 ADDRESS = "10.77.0.91"
 SERVER = f"redis-server --port {PORT} --save '' --protected-mode no --enable-debug-command yes"
 FAULTS_MAX = 5
+FILE_FAULTS_MAX = 1
 
 
 def counter(name: str) -> int:
@@ -39,6 +40,7 @@ class Server:
         self.socket.settimeout(PATIENCE_S)
         self.socket.connect((host, PORT))
         self.replies, self.count = self.socket.makefile("rb"), 0
+        self.file_faults = 0
         assert self.ask("DEBUG POPULATE 2000 key 500") == "+OK"
         self.digest = self.ask("DEBUG DIGEST")
 
@@ -54,9 +56,10 @@ class Server:
         return time.monotonic() - began
 
     def move(self, verb: str, is_busy: bool = True) -> int:
-        """Returns the number of faults before the first reply."""
+        """Returns the remote faults before the first reply, and records the major faults on files
+        up to some replies later."""
         names = ("pages_fetched_fault", "pages_fetched_hot", "hot_wait_us", "requests_again",
-                 "pages_fetched_stream", "../tree/calls", "../tree/reads")
+                 "pages_fetched_stream", "../tree/calls", "../tree/reads", "../tree/major_faults")
         before, pause = {name: counter(name) for name in names}, self.increment()
         with subprocess.Popen(f"clusterctl {verb} {self.job} --to node1".split()) as mover:
             while mover.poll() is None and counter("hot_wait_us") == before["hot_wait_us"]:
@@ -69,10 +72,25 @@ class Server:
         print(f"longest pause {pause * 1e3:.0f} ms, {seen}", flush=True)
         assert mover.returncode == 0, "the move has failed"
         assert seen["hot_wait_us"] > 0, "the image has listed no hot page"
+        for _ in range(20):
+            self.increment()
+        self.file_faults = counter("../tree/major_faults") - before["../tree/major_faults"]
         assert self.ask("DEL count") == ":1"
         assert self.ask("DEBUG DIGEST") == self.digest, "the data has changed"
         sh(f"clusterctl job kill {self.job} && clusterctl job wait {self.job}")
         return seen["pages_fetched_fault"]
+
+
+def cold_target() -> None:
+    """This node has to read the program, and does so before the freeze."""
+    def read_bytes() -> int:
+        return counter("../tree/local_bytes") + counter("../tree/read_bytes")
+
+    server, before = Server("--no-balance", "10.77.0.2"), read_bytes()
+    server.move("migrate")
+    assert read_bytes() - before > 2 << 20, "the program was cached"
+    print(f"{server.file_faults} major faults on files", flush=True)
+    assert server.file_faults <= FILE_FAULTS_MAX
 
 
 def first_move() -> None:

@@ -108,7 +108,7 @@ pub fn with_caller<T>(act: impl FnOnce(Option<Caller<'_>>) -> T) -> T {
     act(Some(Caller { uid, gid, groups, caps, umask: umask as u16 }))
 }
 
-/// The implementation of an inode. Its drop and the first eight methods may run in any context.
+/// The implementation of an inode. Its drop and the first nine methods may run in any context.
 pub trait InodeOps: Send + Sync {
     /// Its handle, which is unique within the mount and never 0.
     fn handle(&self) -> u64;
@@ -126,6 +126,8 @@ pub trait InodeOps: Send + Sync {
     fn stall_ns(&self) -> u64;
     /// Counts the pages that it has got from the content cache.
     fn count_cached(&self, moved: u64, copied: u64);
+    /// Counts a page fault that did not find its page in the page cache.
+    fn count_major_fault(&self);
     /// What its lease covers, if the home has named a version. Renews the term if necessary.
     fn leased_content(&self) -> Option<Content>;
     /// Starts a new term with a round trip, which also delivers all earlier recalls.

@@ -289,6 +289,8 @@ static vm_fault_t holonfs_fault(struct vm_fault *vmf)
 	if (holonfs_drop_old_pages(inode))
 		return VM_FAULT_SIGBUS;
 	result = filemap_fault(vmf);
+	if (result & VM_FAULT_MAJOR)
+		kapi_inode_count_major_fault(holonfs_priv(inode));
 	/* The cached size may have been stale. */
 	if (result == VM_FAULT_SIGBUS && !holonfs_refresh(inode) &&
 	    holonfs_has_page(inode, vmf->pgoff))

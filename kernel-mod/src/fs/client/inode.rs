@@ -293,6 +293,10 @@ impl InodeOps for Inode {
         counters::CACHED_BYTES.add(copied * PAGE_LEN as u64);
     }
 
+    fn count_major_fault(&self) {
+        counters::MAJOR_FAULTS.add(1);
+    }
+
     fn leased_content(&self) -> Option<Content> {
         self.content().ok().flatten()
     }

@@ -4,8 +4,6 @@
 //! The resumed process would otherwise wait for each file that it touches, and for the readahead
 //! around each fault. A server's clients would notice that far more than the downtime.
 
-use core::time::Duration;
-
 use ckpt::{
     manifest::Memory,
     object::{
@@ -23,7 +21,7 @@ use kapi::{
     thread::fatal_signal_pending,
     Result,
 };
-use sched_migrate::table::Table;
+use sched_migrate::{table::Table, Timing};
 use vm_remote::limits::HUGE_PAGES;
 
 use crate::{net, proc::types::process::ProcessSnapshot};
@@ -32,9 +30,6 @@ use crate::{net, proc::types::process::ProcessSnapshot};
 const EXAMINED_MAX: u64 = 1 << 30;
 /// The most pages that are listed for a process: 64 MiB.
 const PAGES_MAX: u64 = 16_384;
-/// No read is started after this time, multiplied by the time scale. It must leave a slow link
-/// enough of `Timing::restore`.
-const TIME_MAX: Duration = Duration::from_secs(1);
 /// The pages of one read, between which the time is checked.
 const READ_PAGES: u64 = 60;
 
@@ -82,8 +77,11 @@ fn add(list: &mut FilePages, page: u64) -> Result {
     Ok(())
 }
 
-/// Reads the listed pages, as far as the time allows. `files` has an entry for each mapping, and
-/// has been mapped, which discards pages from before the last recall.
+/// Reads the listed pages. `files` has an entry for each mapping, and has been mapped, which
+/// discards pages from before the last recall.
+///
+/// The process still runs, whereas it would wait for each page that is left out. The reading may
+/// therefore go on until half of the time for the restore, which began at `began_ns`, is over.
 ///
 /// Only leased files are read. The home finds stores to any other file by polling, so the process
 /// could resume with older data than it had already seen on the source.
@@ -92,9 +90,10 @@ pub(crate) fn read_ahead(
     current: &CurrentTask,
     memory: &Memory,
     files: &[Option<FileRef>],
+    began_ns: u64,
     is_cancelled: impl Fn() -> bool,
 ) {
-    let end_ns = clock::now_ns() + (TIME_MAX * net::timescale()).as_nanos() as u64;
+    let end_ns = began_ns + Timing::standard().scaled(net::timescale()).restore.over(2).as_ns();
     let is_over = || clock::now_ns() > end_ns || fatal_signal_pending() || is_cancelled();
     let mut room = PAGES_MAX;
     for (index, range) in memory.file_pages.in_files(&memory.vmas) {

@@ -9,6 +9,7 @@ use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ckpt::{object::fs::HomeFile, Manifest};
 use kapi::{
     alloc::{collected, shared},
+    clock,
     fd::file_ref::FileRef,
     keyed::Keyed,
     lock_class,
@@ -91,6 +92,8 @@ pub(crate) struct Incoming {
     pub(crate) source: Slot,
     pub(crate) epoch: Epoch,
     pub(crate) arrival: Arrival,
+    /// When its manifests were accepted.
+    pub(crate) began_ns: u64,
     /// The processes of the tree, root first. Never empty.
     pub(crate) members: Vec<Arc<Member>>,
     pub(crate) manifest_bytes: Vec<u8>,
@@ -133,6 +136,7 @@ impl Incoming {
             source: parts.source,
             epoch: root.epoch,
             arrival: parts.arrival,
+            began_ns: clock::now_ns(),
             members,
             manifest_bytes: parts.manifest_bytes,
             record: parts.record,

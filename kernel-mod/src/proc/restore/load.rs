@@ -78,7 +78,8 @@ pub(crate) fn image(
     let made = build_address_space(current, member, memory, (&exe, &files, &info))
         .and_then(|()| pages::insert(current, incoming, member))
         .map(|()| {
-            file_pages::read_ahead(current, memory, &files, || incoming.phase() != Phase::Restore)
+            let is_cancelled = || incoming.phase() != Phase::Restore;
+            file_pages::read_ahead(current, memory, &files, incoming.began_ns, is_cancelled);
         })
         .and_then(|()| enter_restorer(current, bprm, incoming, member));
     match (made, incoming.surrogate_of(member)) {

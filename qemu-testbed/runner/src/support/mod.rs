@@ -7,6 +7,7 @@ pub(crate) mod balancer;
 pub(crate) mod builds;
 pub(crate) mod checks;
 pub(crate) mod cluster;
+pub(crate) mod cold;
 pub(crate) mod counters;
 pub(crate) mod counting;
 pub(crate) mod cpus;

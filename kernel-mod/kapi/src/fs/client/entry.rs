@@ -121,6 +121,11 @@ extern "C" fn kapi_inode_count_cached(node: &BoxedInode, moved: u64, copied: u64
 }
 
 #[no_mangle]
+extern "C" fn kapi_inode_count_major_fault(node: &BoxedInode) {
+    node.count_major_fault();
+}
+
+#[no_mangle]
 extern "C" fn kapi_inode_content(node: &BoxedInode, out: &mut MaybeUninit<Content>) -> bool {
     node.leased_content().map(|content| out.write(content)).is_some()
 }
