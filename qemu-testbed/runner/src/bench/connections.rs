@@ -14,6 +14,7 @@ use super::report::{Bar, Report};
 use super::series::Series;
 use super::{options, profile};
 use crate::support::cluster::Cluster;
+use crate::support::cold;
 
 const HOME: usize = 1;
 const TARGET: usize = 2;
@@ -28,10 +29,10 @@ const MORE_FILES: &str = "ulimit -n 4096";
 /// How long the client keeps measuring after a move, while the server may still lack pages.
 const AFTERMATH: Duration = Duration::from_secs(1);
 const ACTIVE_CLIENTS: u32 = 50;
+const COLUMNS: [&str; 2] = ["ms pause", "ms downtime"];
 
 /// The longest wait of a client that uses one of its connections constantly.
 pub(super) fn pause(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    const COLUMNS: [&str; 2] = ["ms pause", "ms downtime"];
     // Finding CRIU's best mode takes a minute, so both links use the same one.
     static MODE: OnceLock<Mode> = OnceLock::new();
     for count in [100, 1, 1000] {
@@ -54,6 +55,23 @@ pub(super) fn pause(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
             series.compare(report, &what("downtime"), &theirs, 1, Bar::Shown);
         }
     }
+    Ok(())
+}
+
+/// Like [`pause`], but the target has forgotten the program before each move of either side.
+pub(super) fn cold(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    const COUNT: u32 = 100;
+    println!("\n{COUNT} connections, cold target");
+    let mut ours = Series::new("own address", COLUMNS);
+    let mut theirs = Series::peer("CRIU", COLUMNS);
+    let forget = || cold::forget(cluster, TARGET, "redis-server");
+    for _ in 0..options::rounds() {
+        ours.take(|| forget().and_then(|()| pause_with_holon(cluster, JOB_ADDRESS, COUNT)));
+        // This is CRIU's best mode for a server. Trying all of them would double the time.
+        theirs.take(|| forget().and_then(|()| pause_with_criu(cluster, Mode::Lazy, COUNT)));
+    }
+    ours.compare(report, "cold target: pause to CRIU's", &theirs, 0, Bar::AtMost(0.6));
+    ours.compare(report, "cold target: downtime to CRIU's", &theirs, 1, Bar::Shown);
     Ok(())
 }
 
