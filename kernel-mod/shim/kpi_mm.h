@@ -28,7 +28,7 @@ struct page;
 
 /* The results of kpi_mm_peek() for one page. */
 #define KPI_PEEK_DATA 0 /* the returned page holds the data */
-#define KPI_PEEK_ZERO 1 /* the shared zero page */
+#define KPI_PEEK_ZERO 1 /* the shared zero page, or a stable page of zeros */
 #define KPI_PEEK_UNAVAILABLE 2 /* unreadable, or not in an ordinary private mapping */
 #define KPI_PEEK_STABLE 3 /* like DATA, but anonymous, and neither KSM nor pinned */
 #define KPI_PEEK_PENDING 4 /* being read from a disk or another node; retry later */

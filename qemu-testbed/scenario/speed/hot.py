@@ -104,8 +104,13 @@ def relocation() -> None:
 
 
 def idle_client() -> None:
-    """The pages that only a request needs are not hot, and must still arrive."""
-    Server("--no-balance", "10.77.0.2").move("migrate", is_busy=False)
+    """The pages that only a request needs are not hot, and must still arrive. Those that
+    contain only zeros do so without their data."""
+    server, before = Server("--no-balance", "10.77.0.2"), counter("pages_zero")
+    assert server.ask(f"SETRANGE zeros {1 << 20} x") == f":{(1 << 20) + 1}"
+    server.digest = server.ask("DEBUG DIGEST")
+    server.move("migrate", is_busy=False)
+    assert counter("pages_zero") - before >= 250, "zeros were sent as data"
 
 
 def bad_link() -> None:

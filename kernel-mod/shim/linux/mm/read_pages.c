@@ -27,12 +27,22 @@ static u8 peek_data(struct page *page)
 	return KPI_PEEK_DATA;
 }
 
+static bool peek_is_all_zeros(struct page *page)
+{
+	return !memchr_inv(page_address(page), 0, PAGE_SIZE);
+}
+
 /* Classifies a page from GUP. Drops the reference if the result is KPI_PEEK_ZERO. */
 static u8 peek_kind(struct vm_area_struct *vma, struct page *page)
 {
-	if (PageAnon(page) || !vma_is_anonymous(vma))
-		return peek_data(page);
 	/* In an anonymous VMA, only the zero page and the huge zero page are not PageAnon(). */
+	if (PageAnon(page) || !vma_is_anonymous(vma)) {
+		const u8 kind = peek_data(page);
+
+		/* One store populates a whole huge page, so much of a young heap is still zeros. */
+		if (kind != KPI_PEEK_STABLE || !peek_is_all_zeros(page))
+			return kind;
+	}
 	put_page(page);
 	return KPI_PEEK_ZERO;
 }
