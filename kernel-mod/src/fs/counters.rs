@@ -34,6 +34,8 @@ counters! {
     pub(super) static MISSING_KNOWN: c"missing_known";
     /// Requests of other nodes that were executed.
     pub(super) static SERVED: c"served";
+    /// Reads among them whose digest did not have to be computed again.
+    pub(super) static DIGESTS_REUSED: c"digests_reused";
     /// Requests that were refused: unknown export or handle, invalid arguments, or queue full.
     pub(super) static REFUSED: c"refused";
     /// Requests with credentials that their job does not have.

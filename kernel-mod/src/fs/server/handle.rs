@@ -120,9 +120,22 @@ impl Handle {
         if attr.flags & Attr::READABLE != 0 && attr.mode & TYPE == REGULAR && attr.size != 0 {
             // The node may take the pages from its content cache, without any further request.
             self.track_pages();
-            attr.version = server()?.versions.of(&path);
+            attr.version = server()?.contents.versions.of(&path);
         }
         Ok(wire::attr_to_wire(&attr))
+    }
+
+    /// Returns the content version of `file`, if that is this handle's and has no writer.
+    ///
+    /// A writer breaks the lease before it changes anything, and ends the version before another
+    /// lease can be taken. If two calls return the same version, whatever was read between them
+    /// therefore has that version's content.
+    pub(super) fn leased_version(&self, file: &File) -> Option<u64> {
+        let path = file.path();
+        if path.key() != self.key || !self.trigger.as_ref()?.arm_if_leased() {
+            return None;
+        }
+        Some(server().ok()?.contents.versions.of(&path)).filter(|version| *version != 0)
     }
 
     /// Returns a directory's attributes, with a lease on only its mode and owner if possible.

@@ -3,6 +3,7 @@
 //! and `recalls` invalidates the clients' caches.
 
 mod accept;
+mod contents;
 mod events;
 mod export;
 mod handle;
@@ -22,10 +23,7 @@ pub(super) use accept::request;
 pub(crate) use export::removed_directories;
 pub(crate) use jobs::{allow_credentials, authorize};
 pub(super) use jobs::{opener_closed, serve};
-use kapi::{
-    fs::client::content::Versions, lock_class, module::Unloading, workqueue::WorkQueue, Errno,
-    Global, Mutex, Result,
-};
+use kapi::{lock_class, module::Unloading, workqueue::WorkQueue, Errno, Global, Mutex, Result};
 pub(crate) use locks::{lock_owner, LockRef};
 use netproto::{msg::fs::RecallAck, Slot};
 use sched_migrate::table::Table;
@@ -38,7 +36,7 @@ struct Server {
     deferred: WorkQueue,
     /// Closes the files of exports that have ended, which can block on a disk.
     closers: WorkQueue,
-    versions: Versions,
+    contents: contents::Contents,
     waiters: waiters::Waiters,
     // This comes last, so that it is dropped after all triggers.
     recalls: recalls::Recalls,
@@ -56,7 +54,7 @@ pub(super) fn load() -> Result {
         exports: Mutex::new(lock_class!(c"holon-tree-served"), Table::new())?,
         deferred: WorkQueue::new(c"holon_tree", 16)?,
         closers: WorkQueue::new(c"holon_tree_close", 256)?,
-        versions: Versions::new()?,
+        contents: contents::Contents::new()?,
         waiters: waiters::Waiters::new()?,
         recalls: recalls::Recalls::new()?,
     })?;

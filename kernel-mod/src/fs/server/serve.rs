@@ -6,7 +6,7 @@ use core::sync::atomic::Ordering;
 use kapi::{
     fd::file_locks::Locks,
     fs::{
-        client::{content, Call},
+        client::Call,
         server::{File, Path, Worker},
     },
     thread, Errno, Result,
@@ -18,6 +18,7 @@ use netproto::{
     },
     FileId,
 };
+use vm_remote::fs::digests::Chunk;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
@@ -322,10 +323,17 @@ impl<'a> RequestContext<'a> {
         } else if !handle.path().is_foreign() {
             self.describe()?;
         }
-        let (len, client_digest) = (file.read(self.out, offset)?, self.request.data);
-        if !client_digest.is_empty()
-            && content::digest(&self.out[..len]).is_some_and(|it| it == client_digest)
-        {
+        let client_digest = self.request.data;
+        if client_digest.is_empty() {
+            return file.read(self.out, offset);
+        }
+        // Even if the digest is known, only the read shows that the caller may read the file.
+        let before = handle.leased_version(file);
+        let len = file.read(self.out, offset)?;
+        let version = before.filter(|_| handle.leased_version(file) == before);
+        let chunk = version.map(|version| Chunk { version, offset: offset as u64, len });
+        let digest = server()?.contents.digest(&self.out[..len], chunk);
+        if digest.is_some_and(|it| it == client_digest) {
             self.reply.value = 1.into();
             return Ok(0);
         }

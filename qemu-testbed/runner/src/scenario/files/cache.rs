@@ -103,6 +103,13 @@ fn cache(cluster: &mut Cluster) -> Result<()> {
             counted(cluster, ["read_bytes", "cached_bytes", "reused_bytes"], read)?;
         let cached = copied + reused;
         ensure!(sent == 0 && cached >= 4 * MB, "the second job: {sent} sent, {cached} cached");
+        // The home reuses its digests, but those of a changed file must not confirm the old copy.
+        at_home(cluster, "printf n | dd of=equal bs=1 seek=500000 conv=notrunc status=none")?;
+        pages_with_limit(cluster, 0)?;
+        let before = counters::read(cluster, HOME, "tree/digests_reused")?;
+        read()?;
+        let reused = counters::read(cluster, HOME, "tree/digests_reused")? - before;
+        ensure!(reused >= 10, "the home has reused only {reused} digests");
         // The file keeps its content, and the cache its pages.
         cluster.sh(HOME, &format!("chown root {DIR}/remote && chmod 600 {DIR}/remote"))?;
         let denied = in_new_job(cluster, "cksum remote")?;
