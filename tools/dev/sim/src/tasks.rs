@@ -162,16 +162,9 @@ impl Cluster {
     fn work(&mut self, node: usize, effect: Effect) {
         match effect {
             Effect::Prepare { attempt, process, kind, target, origin, epoch } => {
-                let offer = Offer {
-                    attempt,
-                    process,
-                    kind,
-                    origin,
-                    epoch,
-                    is_of_own_job: false,
-                    pages: 0,
-                    copied: 0,
-                };
+                let (is_of_own_job, pages, copied) = (false, 0, 0);
+                let offer =
+                    Offer { attempt, process, kind, origin, epoch, is_of_own_job, pages, copied };
                 let local = if self.rng.chance(self.options.failure_ppm) {
                     Local::CaptureFailed(attempt)
                 } else {
