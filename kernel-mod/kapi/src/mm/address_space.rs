@@ -54,7 +54,7 @@ pub type Run = raw::kpi_run;
 pub enum Peeked {
     /// The page is resident.
     Data(PeekedPage),
-    /// The address maps the shared zero page.
+    /// The address maps the shared zero page, or a stable page of zeros.
     Zero,
     /// The page must first be read from a disk or another node. Retry later.
     Pending,
