@@ -41,6 +41,8 @@ pub struct Fetch {
     needs_data: bool,
     /// The pages whose reply referred to an unusable copy, and that were not requested again yet.
     missed: u32,
+    /// The flags of the latest transmission.
+    flags: GetFlags,
 }
 
 impl Fetch {
@@ -53,7 +55,8 @@ impl Fetch {
         if open == 0 {
             return None;
         }
-        Some(Self { range, request, open, gone: 0, needs_data: false, missed: 0 })
+        let flags = GetFlags::empty();
+        Some(Self { range, request, open, gone: 0, needs_data: false, missed: 0, flags })
     }
 
     /// The requested pages.
@@ -238,24 +241,34 @@ impl<P> Table<P> {
     /// Makes a request ask for page data from now on. Call this if a reply refers to a local copy
     /// that cannot be read.
     pub fn require_data(&mut self, from: Slot, data: &PageData) {
-        let entry = self.entries.get_mut(entry_of(data.request)).and_then(Option::as_mut);
-        let Some(Entry { fetch, .. }) = entry else { return };
+        let Some(fetch) = self.fetch_mut(data.request) else { return };
         if let Some(offset) = fetch.offset_of(from, data) {
             fetch.needs_data = true;
             fetch.missed |= 1 << offset;
         }
     }
 
-    /// Returns true, once, when all open pages of a request have had [`Self::require_data`]. No
-    /// further reply is coming then, so the request should be repeated without waiting for a timer.
-    pub fn take_repeat(&mut self, request: RequestId) -> bool {
-        let entry = self.entries.get_mut(entry_of(request)).and_then(Option::as_mut);
-        let Some(Entry { fetch, .. }) = entry else { return false };
-        let is_due = fetch.request == request && fetch.open != 0 && fetch.open & !fetch.missed == 0;
-        if is_due {
-            fetch.missed = 0;
+    /// Returns the message for a request, and records its flags for [`Self::take_repeat`].
+    pub fn transmit(&mut self, request: RequestId, flags: GetFlags) -> Option<PageGet> {
+        let fetch = self.fetch_mut(request)?;
+        fetch.flags = flags;
+        Some(fetch.to_message(flags))
+    }
+
+    /// Returns the message for a request, once, when all its open pages have had
+    /// [`Self::require_data`]. No further reply is coming then, so waiting for a timer is useless.
+    pub fn take_repeat(&mut self, from: Slot, request: RequestId) -> Option<PageGet> {
+        let fetch = self.fetch_mut(request).filter(|fetch| fetch.range.source == from)?;
+        if fetch.is_finished() || fetch.open & !fetch.missed != 0 {
+            return None;
         }
-        is_due
+        fetch.missed = 0;
+        Some(fetch.to_message(fetch.flags))
+    }
+
+    fn fetch_mut(&mut self, request: RequestId) -> Option<&mut Fetch> {
+        let entry = self.entries.get_mut(entry_of(request))?.as_mut()?;
+        Some(&mut entry.fetch).filter(|fetch| fetch.request == request)
     }
 
     /// Returns the payload and page offset that a reply matches, but leaves the page open. This is

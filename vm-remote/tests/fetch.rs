@@ -109,6 +109,21 @@ fn a_full_table_or_invalid_range_returns_the_payload() {
 }
 
 #[test]
+fn missed_pages_are_requested_again_when_the_others_have_arrived() {
+    let mut table = table();
+    let request = table.begin(range(10, 2), Vec::new()).expect("room");
+    table.transmit(request, GetFlags::FAULT).expect("pending");
+    table.require_data(slot(1), &data(request, 11, PageStatus::Cached));
+    assert_eq!(table.take_repeat(slot(1), request), None, "page 10 is still coming");
+    table.accept(slot(1), &data(request, 10, PageStatus::Shared)).expect("open");
+    assert_eq!(table.take_repeat(slot(2), request), None, "not from the source");
+    let get = table.take_repeat(slot(1), request).expect("due");
+    let flags = GetFlags::FAULT | GetFlags::DATA_REQUIRED;
+    assert_eq!((get.index, get.count, get.flags), (11, 1, flags));
+    assert_eq!(table.take_repeat(slot(1), request), None, "only once");
+}
+
+#[test]
 fn an_unusable_local_copy_makes_the_request_require_data() {
     let mut table = table();
     let request = table.begin(range(10, 3), Vec::new()).expect("room");

@@ -142,10 +142,7 @@ impl World {
                 data.request
             }
         };
-        if self.fetches.take_repeat(request) {
-            let get = self.fetches.fetch(request).expect("pending").to_message(GetFlags::STREAM);
-            self.network.push_back(Packet::Get(get));
-        }
+        self.network.extend(self.fetches.take_repeat(PEER, request).map(Packet::Get));
     }
 
     fn step(&mut self) {

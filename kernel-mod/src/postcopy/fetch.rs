@@ -65,8 +65,6 @@ pub(super) struct PageSet {
     reassembly: [Reassembly; FETCH_PAGES_MAX as usize],
     /// Set if this is the request of a fault, which uses only `pages[0]`.
     faulted: Option<FaultState>,
-    /// The flags with which the request was last sent.
-    flags: GetFlags,
 }
 
 /// The state that the tasks which fault on one page share.
@@ -94,8 +92,7 @@ pub(super) enum Lookup {
 impl PageSet {
     pub(super) const fn empty() -> Self {
         let pages = [const { None }; FETCH_PAGES_MAX as usize];
-        let reassembly = [Reassembly::new(); FETCH_PAGES_MAX as usize];
-        Self { pages, reassembly, faulted: None, flags: GetFlags::empty() }
+        Self { pages, reassembly: [Reassembly::new(); FETCH_PAGES_MAX as usize], faulted: None }
     }
 }
 
@@ -266,10 +263,7 @@ impl Shard {
 
     /// Sends a request for those of its pages that have had no reply yet.
     pub(super) fn send(&self, to: Slot, request: RequestId, flags: GetFlags) {
-        let get = self.table.lock().get_mut(request).map(|(fetch, set)| {
-            set.flags = flags;
-            fetch.to_message(flags)
-        });
+        let get = self.table.lock().transmit(request, flags);
         if let Some(get) = get {
             // An error is treated as packet loss. If the peer is down, `peer_down` ends the wait.
             let _ = wire::send_request(to, &get);
@@ -434,13 +428,10 @@ impl Fetches {
     /// Repeats a request at once if it lacks only pages whose local copies were unusable.
     pub(super) fn repeat_missed(&self, from: Slot, request: RequestId) {
         let Some(shard) = self.shards.get(usize::from(shard_of(request))) else { return };
-        let mut table = shard.table.lock();
-        let is_asked = table.fetch(request).is_some_and(|fetch| fetch.range().source == from);
-        let is_due = is_asked && table.take_repeat(request);
-        let flags = table.get_mut(request).filter(|_| is_due).map(|(_, set)| set.flags);
-        drop(table);
-        if let Some(flags) = flags {
-            shard.send(from, request, flags);
+        let get = shard.table.lock().take_repeat(from, request);
+        if let Some(get) = get {
+            // An error is treated as packet loss.
+            let _ = wire::send_request(from, &get);
         }
     }
 
