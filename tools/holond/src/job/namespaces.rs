@@ -174,6 +174,9 @@ fn create(
         workspace: record.workspace.clone().map(|it| (it, account.clone())),
         sandboxed: account.sandbox.is_some().then(|| account.clone()),
     };
+    if is_home && !is_arrival && restored.is_none() {
+        pids::note_fresh_run(jobs, instance);
+    }
     let listener = jobs.clone();
     let news = move |init: &InitHandle, news| end::on_init_event(&listener, init, news);
     let init = inits::make(&config, account.uid, jobs.node.time(ACTION_TIME), news)?;
