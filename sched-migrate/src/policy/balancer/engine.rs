@@ -14,6 +14,7 @@ use super::plan::{Departure, Stage, THRASHING};
 use super::process::Process;
 use super::rating::rate;
 use super::units::{self, Unit};
+use super::window::Window;
 use super::{Action, Capacity, Decision, History, NodeId, NodeSample, Outcome, ProcessId};
 use super::{Claim, ProcessSample, Reply, Request, Status, Stay};
 use crate::policy::speed::EQUAL;
@@ -85,6 +86,11 @@ pub struct Balancer {
     pub(super) units: Vec<Unit>,
     pub(super) decisions: BTreeMap<ProcessId, Decision>,
     pub(super) departures: Vec<Departure>,
+    pub(super) window: Window,
+    /// The nodes that suit at least one of the units that the window holds back.
+    pub(super) sought: u64,
+    /// Until when units wait for the answers of the peers that were probed for a grown window.
+    pub(super) search_ends: Instant,
     pub(super) next_probe: Instant,
     pub(super) probe_pause: Duration,
     pub(super) memory_settled: Instant,
@@ -112,6 +118,9 @@ impl Balancer {
             units: Vec::new(),
             decisions: BTreeMap::new(),
             departures: Vec::new(),
+            window: Window::default(),
+            sought: 0,
+            search_ends: Instant::ZERO,
             next_probe: Instant::ZERO,
             probe_pause: Duration::ZERO,
             memory_settled: Instant::ZERO,
@@ -178,6 +187,9 @@ impl Balancer {
         self.load.set_processes(self.processes.values(), elapsed);
         let waits = |it: &&Process| it.rates.is_some_and(|rates| rates.swap_wait >= THRASHING);
         self.missed = sum(self.processes.values().filter(waits).map(|it| it.sample.swapped));
+        if self.departures.is_empty() {
+            self.window = Window::default();
+        }
         self.departures.retain(|it| match it.stage {
             Stage::Reserving(_, sent) => now.since(sent) < REPLY_TIMEOUT,
             Stage::Moving => true,
@@ -290,7 +302,10 @@ impl Balancer {
         let to = departure.order.to;
         let (stay, try_parent) = match outcome {
             Outcome::Done { duration, bytes } => {
-                self.cost.learn(duration, bytes);
+                // The duration of a move in a crowd would overstate the cost of the next single one.
+                if !departure.is_extra {
+                    self.cost.learn(duration, bytes);
+                }
                 if departure.frees_memory(self.capacity().available) {
                     // Its memory follows after the move, and is freed only then.
                     let transfer = duration.max(self.cost.of(departure.order.figures.bytes));
@@ -299,11 +314,20 @@ impl Balancer {
                     self.transfer_limit = now.after(Duration::from_ms(limit_ms));
                 }
                 self.departures.push(Departure { stage: Stage::Gone, ..departure });
+                if self.window.on_done(duration) {
+                    self.search(now);
+                }
+                if self.window.holds_back {
+                    self.plan(now);
+                }
                 return;
             }
             Outcome::Refused { reason, try_parent } => (Stay::Refused(reason), try_parent),
             Outcome::OtherCpu | Outcome::Failed => (Stay::Failed, false),
         };
+        if outcome == Outcome::Failed {
+            self.window.halve();
+        }
         if let Some(process) = self.processes.get_mut(&unit) {
             process.set_back(now, stay, to, try_parent);
             if outcome == Outcome::OtherCpu {
@@ -350,7 +374,7 @@ impl Balancer {
             paused: self.is_paused,
             swap_wait: sum(rates.map(|rates| rates.swap_wait)),
             guests: self.units.iter().filter(|unit| unit.is_guest).count(),
-            leaving: self.departures.iter().filter(|it| it.stage != Stage::Gone).count(),
+            leaving: self.under_way().count(),
             move_cost_ms: self.cost.of(0).as_ms(),
         }
     }

@@ -81,6 +81,11 @@ impl Load {
         self.averaged().min(self.current).min(self.experienced)
     }
 
+    /// A low estimate of the demand of the balanced processes, apart from `leaving`.
+    pub(super) fn measured_without(&self, leaving: u64) -> u64 {
+        self.measured.saturating_sub(leaving).min(self.current)
+    }
+
     /// `unmeasured` is the demand that recent arrivals have reserved but not shown yet.
     pub(super) fn high(&self, unmeasured: u64) -> u64 {
         sum([self.averaged(), unmeasured]).max(self.current)

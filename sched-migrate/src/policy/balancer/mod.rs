@@ -19,6 +19,7 @@ mod process;
 mod rating;
 mod sample;
 mod units;
+mod window;
 
 pub use decision::{Action, Cause, Decision, Figures, Move, Outcome, Status, Stay, Verdict};
 pub use engine::{Balancer, Config};

@@ -91,6 +91,19 @@ impl Peers {
     /// Draws up to `count` different peers that may get guests, are not `barred`, and are not
     /// being probed.
     pub(super) fn draw(&mut self, count: usize, barred: u64) -> Vec<NodeId> {
+        self.draw_if(count, |_, node| !is_in(barred, node))
+    }
+
+    /// Like [`Self::draw`], but leaves out the peers that have had a free CPU and whose answer is
+    /// still valid. One that seemed busy is asked again, because single answers are noisy.
+    pub(super) fn draw_unknown(&mut self, count: usize, barred: u64) -> Vec<NodeId> {
+        self.draw_if(count, |peers, node| {
+            let is_known = peers.answers.contains_key(&node) && peers.free.contains_key(&node);
+            !is_known && !is_in(barred, node)
+        })
+    }
+
+    fn draw_if(&mut self, count: usize, suits: impl Fn(&Self, NodeId) -> bool) -> Vec<NodeId> {
         let mut drawn = Vec::new();
         for _ in 0..count {
             let len = u64::try_from(self.live.len()).unwrap_or(u64::MAX);
@@ -98,7 +111,7 @@ impl Peers {
             let (before, after) = self.live.split_at(usize::try_from(start).unwrap_or(0));
             let is_free = |node: &NodeId| {
                 !self.quarantined.contains_key(node)
-                    && !is_in(barred, *node)
+                    && suits(self, *node)
                     && !self.is_probed(*node)
                     && !drawn.contains(node)
             };

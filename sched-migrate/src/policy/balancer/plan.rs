@@ -12,11 +12,10 @@ use super::fixed::{scale, sum, whole_threads, ONE};
 use super::peers::is_in;
 use super::rating::{burden, rate, stretch, Rating, FILE_BOUND, RISK, SLACK};
 use super::units::Unit;
+use super::window::{DEPARTURES_MIN, GROWTH};
 use super::{Capacity, Cause, Claim, Decision, Figures, History, Move, NodeId, Request};
 use super::{Stay, Verdict};
 
-/// The most units that leave a node at once.
-const DEPARTURES_MAX: usize = 4;
 /// The random peers that are probed for each unit.
 const PROBES_PER_UNIT: usize = 2;
 /// A unit's earlier moves may have cost its age divided by this.
@@ -32,6 +31,8 @@ pub(super) struct Departure {
     /// The positions of its members among the current units.
     pub(super) members: Range<usize>,
     pub(super) demand: u64,
+    /// Whether it has a place that the window has gained by growing.
+    pub(super) is_extra: bool,
 }
 
 impl Departure {
@@ -71,6 +72,7 @@ impl Balancer {
         });
         let mut wanted = Wanted::default();
         self.decisions.clear();
+        (self.window.holds_back, self.sought) = (false, 0);
         for unit in order {
             let decision = self.decide(now, unit, &mut wanted);
             self.decisions.insert(unit.id, decision);
@@ -113,8 +115,8 @@ impl Balancer {
         if let Some(stay) = obstacle {
             return stays(stay, unrated);
         }
-        if self.departures.len() >= DEPARTURES_MAX {
-            return stays(Stay::Waiting, unrated);
+        if !self.has_place_for(&claim) {
+            return self.hold_back(unit, unrated);
         }
 
         let holder = claim.holder.map(|(node, _)| node).filter(|_| claim.cause == Cause::Memory);
@@ -131,11 +133,14 @@ impl Balancer {
                 match rating.objection {
                     Some(stay) => (stay, figures),
                     None if self.is_early(now, &claim, rating) => (Stay::Waiting, figures),
+                    None if self.must_queue(now, node, rating) => {
+                        return self.hold_back(unit, figures);
+                    }
                     None => return self.depart(now, unit, node, claim, figures),
                 }
             }
         };
-        if wanted.named.len() < DEPARTURES_MAX * PROBES_PER_UNIT {
+        if wanted.named.len() < DEPARTURES_MIN * PROBES_PER_UNIT {
             let may_return = unit.is_guest && !is_in(unit.barred, unit.home);
             wanted.named.extend(holder.into_iter().chain(may_return.then_some(unit.home)));
         }
@@ -144,6 +149,43 @@ impl Balancer {
             wanted.suitable |= !unit.barred;
         }
         stays(stay, figures)
+    }
+
+    /// The departures that occupy a place of the window.
+    pub(super) fn under_way(&self) -> impl Iterator<Item = &Departure> {
+        self.departures.iter().filter(|it| it.stage != Stage::Gone)
+    }
+
+    /// Memory follows a unit after its move, so a quick move says nothing about the link. The
+    /// places beyond the initial ones are therefore limited to what it carries in a second.
+    fn has_place_for(&self, claim: &Claim) -> bool {
+        let bytes = sum(self.departures.iter().map(|it| it.order.figures.bytes));
+        let is_light = sum([bytes, claim.bytes]) <= self.config.bandwidth;
+        self.departures.len() < DEPARTURES_MIN
+            || is_light && self.under_way().count() < self.window.limit()
+    }
+
+    /// Whether the target is busy receiving, or has no free CPU while better ones may yet answer.
+    fn must_queue(&self, now: Instant, to: NodeId, rating: Rating) -> bool {
+        let is_searching = now < self.search_ends && self.peers.has_probes();
+        is_searching && rating.slowdown > ONE
+            || self.under_way().filter(|it| it.order.to == to).count() >= DEPARTURES_MIN
+    }
+
+    fn hold_back(&mut self, unit: &Unit, figures: Figures) -> Decision {
+        self.window.holds_back = true;
+        self.sought |= !unit.barred;
+        Decision { unit: unit.id, verdict: Verdict::Stays(Stay::Waiting), figures }
+    }
+
+    /// Probes further peers for the places that a quick move has freed and added. Otherwise the
+    /// units would pile up on the few peers that have answered.
+    pub(super) fn search(&mut self, now: Instant) {
+        for node in self.peers.draw_unknown((1 + GROWTH) * PROBES_PER_UNIT, !self.sought) {
+            let id = self.send(node, Request::Probe);
+            self.peers.probe_sent(now, node, id);
+            self.search_ends = now.after(FAST);
+        }
     }
 
     /// Whether a return that gains little but safety should wait. A home is also free between two
@@ -161,7 +203,13 @@ impl Balancer {
         // The threads that send a large unit's memory after it are no lasting load.
         let is_settled = now >= self.memory_settled;
         let demand = self.load.low().min(if is_settled { u64::MAX } else { self.load.measured });
-        let others = demand.saturating_sub(leaving).saturating_sub(unit.demand);
+        let mut staying = demand.saturating_sub(leaving);
+        if self.window.limit() > DEPARTURES_MIN {
+            // Frozen units are not runnable, so with many of them that difference is far too low.
+            let departing = sum(self.departures.iter().map(|it| it.demand));
+            staying = staying.max(self.load.measured_without(departing));
+        }
+        let others = staying.saturating_sub(unit.demand);
         let stretch = stretch(sum([others, unit.demand]), here.cpus);
         let relief = burden(others, unit.demand, here.cpus);
         let queueing = sum([relief, scale(unit.weight, stretch - ONE, ONE)]);
@@ -265,11 +313,13 @@ impl Balancer {
         figures: Figures,
     ) -> Decision {
         let id = self.send(to, Request::Reserve(claim));
+        let is_extra = self.under_way().count() >= DEPARTURES_MIN;
         self.departures.push(Departure {
             order: Move { unit: unit.id, to, cause: claim.cause, figures },
             stage: Stage::Reserving(id, now),
             members: unit.members.clone(),
             demand: unit.demand,
+            is_extra,
         });
         Decision { unit: unit.id, verdict: Verdict::Moves(claim.cause), figures }
     }
@@ -284,7 +334,7 @@ impl Balancer {
         if now < self.next_probe {
             return;
         }
-        let units = wanted.random.min(if self.probe_pause < SLOW { DEPARTURES_MAX } else { 1 });
+        let units = wanted.random.min(if self.probe_pause < SLOW { DEPARTURES_MIN } else { 1 });
         self.probe_pause = self.probe_pause.times(2).clamp(FAST, SLOW);
         // Samples come at slightly irregular times, and the one that is meant must not miss it.
         self.next_probe = now.after(self.probe_pause.minus(FAST.over(4)));

@@ -53,6 +53,71 @@ fn an_overloaded_node_reacts_within_about_a_second() {
     });
 }
 
+/// The samples of node 0 until 63 of its 64 tasks have arrived elsewhere.
+fn samples_to_spread(cluster: &mut Cluster) -> u64 {
+    let (before, began) = (cluster.samples(0), cluster.now());
+    while cluster.spread()[0] > 1 && cluster.now() < began + 10.0 {
+        cluster.step();
+    }
+    let samples = cluster.samples(0) - before;
+    println!("{samples} samples in {:.2} s", cluster.now() - began);
+    // A twentieth of the idle nodes seem busy when they are probed, so a few may be passed over.
+    let idle = cluster.spread().into_iter().filter(|tasks| *tasks == 0).count();
+    cluster.run_for(30.0);
+    let moves = cluster.totals.moves.len();
+    println!("{idle} nodes were left idle; {moves} moves in all");
+    assert!(idle <= 6 && moves <= 63 + 10);
+    samples
+}
+
+#[test]
+fn sixty_three_of_sixty_four_tasks_leave_within_eight_samples() {
+    with_seeds(Setup::new(64), |cluster| {
+        // Meanwhile the tasks become old enough for the last move, which gains least.
+        cluster.set_paused(0, true);
+        start(cluster, 0, 64, ENDLESS);
+        cluster.run_for(30.0);
+        cluster.set_paused(0, false);
+        assert!(samples_to_spread(cluster) <= 8);
+    });
+}
+
+#[test]
+fn new_tasks_spread_as_soon_as_they_are_old_enough() {
+    with_seeds(Setup::new(64), |cluster| {
+        start(cluster, 0, 64, ENDLESS);
+        assert!(samples_to_spread(cluster) <= 12);
+    });
+}
+
+#[test]
+fn a_large_pool_spreads_with_few_detours_despite_slow_and_failing_moves() {
+    for setup in [Setup::emulated(32), Setup::new(32).unreliable()] {
+        with_seeds(setup, |cluster| {
+            start(cluster, 0, 64, ENDLESS);
+            cluster.run_for(150.0);
+            let moves = cluster.totals.moves.len();
+            assert!(cluster.spread().iter().all(|tasks| (1..=3).contains(tasks)));
+            assert!(moves <= 64 + 32, "{moves} moves");
+        });
+    }
+}
+
+#[test]
+fn only_four_units_leave_at_once_if_they_are_large_or_have_one_target() {
+    for (nodes, bytes) in [(32, 30 * MIB), (2, MIB)] {
+        with_seeds(Setup::new(nodes), |cluster| {
+            start(cluster, 0, 32, Program { bytes, ..ENDLESS });
+            cluster.run_for(20.0);
+            let moves = cluster.totals.moves.iter().filter(|it| it.from == 0);
+            let mut starts: Vec<f64> = moves.map(|it| it.at).collect();
+            starts.sort_by(f64::total_cmp);
+            // No move takes less than 0.2 s.
+            assert!(starts.len() >= 15 && starts.windows(5).all(|it| it[4] - it[0] >= 0.2));
+        });
+    }
+}
+
 #[test]
 fn three_tasks_on_two_nodes_come_to_rest() {
     with_both_costs(2, |cluster| {

@@ -155,6 +155,11 @@ impl Cluster {
         &mut self.nodes[node as usize].machine
     }
 
+    /// The samples that a node has taken since its boot.
+    pub fn samples(&self, node: NodeId) -> u64 {
+        self.nodes[node as usize].samples
+    }
+
     /// Whether a node is running.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.nodes[node as usize].is_up

@@ -90,6 +90,7 @@ impl Cluster {
         let processes: Vec<_> = node.tasks.iter_mut().zip(homes).map(sample).collect();
         let sample = node.sample(&self.setup, &mut self.rng);
         node.balancer.sample(now, &sample, &processes);
+        node.samples += 1;
         self.totals.samples += 1;
         self.perform(id);
     }

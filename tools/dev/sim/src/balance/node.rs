@@ -30,6 +30,8 @@ pub(super) struct Node {
     pub(super) held: u64,
     /// Whether a task has waited since the pressure trigger was last checked.
     pub(super) has_pressure: bool,
+    /// The samples that it has taken since its boot.
+    pub(super) samples: u64,
     /// Its measurement divided by its true speed.
     error: f64,
     busy: f64,
@@ -50,6 +52,7 @@ impl Node {
             swapped: 0,
             held: 0,
             has_pressure: false,
+            samples: 0,
             error: 1.0 - SPEED_ERROR_MAX * Rng::new(seed).unit(),
             busy: 0.0,
             runnable: 0.0,
