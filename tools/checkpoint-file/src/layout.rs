@@ -4,7 +4,7 @@ use crate::BLOCK_LEN;
 use anyhow::{ensure, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_secret};
+use twox_hash::XxHash3_128;
 use zerocopy::little_endian::{U128, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
@@ -41,7 +41,7 @@ pub(crate) struct Header {
 
 impl Header {
     pub(crate) fn hash(&self, bytes: &[u8]) -> u128 {
-        xxh3_128_with_secret(bytes, &self.secret)
+        XxHash3_128::oneshot_with_secret(&self.secret, bytes).expect("the secret is long enough")
     }
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn check_sections(index: &Index) -> Result<()> {
 
 /// Extends a digest, which starts as 0, with the hash of the next block.
 pub(crate) fn chain(digest: u128, hash: u128) -> u128 {
-    xxh3_128([digest.to_le_bytes(), hash.to_le_bytes()].as_flattened())
+    XxHash3_128::oneshot([digest.to_le_bytes(), hash.to_le_bytes()].as_flattened())
 }
 
 /// Whether at most one block consists of zeros.
