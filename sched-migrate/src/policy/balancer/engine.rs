@@ -302,7 +302,7 @@ impl Balancer {
         let to = departure.order.to;
         let (stay, try_parent) = match outcome {
             Outcome::Done { duration, bytes } => {
-                // The duration of a move in a crowd would overstate the cost of the next single one.
+                // A move among many would overstate the cost of the next single one.
                 if !departure.is_extra {
                     self.cost.learn(duration, bytes);
                 }

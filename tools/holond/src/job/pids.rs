@@ -3,7 +3,7 @@
 //! Migrated descendants and threads leave no surrogate, so a newly created init must ask the peers
 //! to avoid allocating their PIDs again.
 //!
-//! Asking all of them would cost a job that spreads to n nodes n² requests, although a node's first
+//! Asking all of them would cost n² requests when a job spreads to n nodes, but a node's first
 //! init for a run has nothing to avoid. A daemon remembers its own inits, but not those of earlier
 //! daemons in its slot. The home therefore notes which daemons it knew when the run began. One that
 //! is among them, and has not had the job, needs only that confirmation. In any doubt, such as
