@@ -9,6 +9,7 @@ mod machine;
 pub mod nodes;
 pub mod notices;
 pub mod runs;
+pub mod stream;
 pub mod volumes;
 
 pub use machine::{is_ahead, Agreed, Entry, Outcome, JOB_NUMBER_MAX};

@@ -21,6 +21,7 @@ mod options;
 pub mod pager;
 mod process;
 mod story;
+pub mod tandem;
 mod tasks;
 pub mod trace;
 
