@@ -83,6 +83,11 @@ impl Pipeline {
         })
     }
 
+    /// Whether a part takes at most one message.
+    pub fn is_one_chunk(self, part: Range<u64>) -> bool {
+        part.end.saturating_sub(part.start) <= self.chunk_len as u64
+    }
+
     /// Accepts the chunks of `part`, and of nothing else.
     pub fn receiver(self, part: Range<u64>) -> Receiver {
         Receiver { pipeline: self, rest: part }

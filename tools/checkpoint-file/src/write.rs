@@ -71,6 +71,7 @@ pub struct Writer {
     /// The images of the present checkpoint, with their positions in the file, and its sections.
     drafted: Vec<(u64, Vec<u8>)>,
     json: HashMap<String, Arc<Vec<u8>>>,
+    defers_sync: bool,
     is_broken: bool,
 }
 
@@ -101,6 +102,7 @@ impl Writer {
             committed: Index::new(),
             drafted: Vec::new(),
             json: HashMap::new(),
+            defers_sync: false,
             is_broken: false,
         };
         this.append_span(&bytes)?;
@@ -126,6 +128,16 @@ impl Writer {
     /// use if no further checkpoint follows.
     pub fn stop_indexing(&mut self) {
         self.is_indexing = false;
+    }
+
+    /// Leaves [`Self::sync`] to the callers of [`Self::commit`], who can do other work meanwhile.
+    pub fn defer_sync(&mut self) {
+        self.defers_sync = true;
+    }
+
+    /// Makes the committed checkpoints durable.
+    pub fn sync(&mut self) -> Result<()> {
+        self.with_sink(|this| this.sink.sync())
     }
 
     /// Starts a checkpoint. Every [`Content`] of this writer stays valid.
@@ -219,7 +231,7 @@ impl Writer {
         Ok(Reader::of_draft(file, len, self.index.clone(), draft))
     }
 
-    /// Completes the checkpoint, and makes it durable.
+    /// Completes the checkpoint, and makes it durable unless that is deferred.
     pub fn commit(&mut self) -> Result<Commit> {
         layout::check_sections(&self.index)?;
         self.committed = std::mem::take(&mut self.index);
@@ -231,7 +243,9 @@ impl Writer {
         self.flush()?;
         // A writer is idle for most of its life.
         (self.pending, self.drafted, self.json) = Default::default();
-        self.with_sink(|this| this.sink.sync())?;
+        if !self.defers_sync {
+            self.sync()?;
+        }
         Ok(Commit::new(self.written, digest.get()))
     }
 

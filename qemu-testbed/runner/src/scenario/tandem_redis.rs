@@ -19,6 +19,11 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
 
     cluster.sh(1, "systemctl restart holond")?;
     redis.answers(cluster, 2).context("after a restart of the daemon")?;
+    // Otherwise the power cut would test only the commits that go through the log.
+    eventually("a stream of checkpoints", SOON, || {
+        let notes = cluster.capture(1, &format!("ls /var/lib/holon/streams/{job}.*"))?;
+        Ok((!notes.stdout.is_empty()).then_some(()))
+    })?;
 
     let daemonized = write_to_daemonized(cluster)?;
     let row = collects_packets(cluster, |cluster| {

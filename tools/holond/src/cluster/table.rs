@@ -4,6 +4,7 @@ mod layout;
 pub(crate) mod merge;
 pub(crate) mod store;
 
+use super::record::checkpoints::Stored;
 use super::record::{JobRecord, JobState};
 use crossbeam_channel::{bounded, Receiver, Sender};
 use holon_api::arg;
@@ -113,6 +114,17 @@ impl JobTable {
         let changed = record.clone();
         self.tell();
         Some(changed)
+    }
+
+    /// Records a checkpoint that a stream has committed. The record keeps its revision, because a
+    /// peer must not see one that the home would use again after a power cut.
+    pub(crate) fn advance_stream(&mut self, job: u32, last: Stored) {
+        let Some(record) = self.records.get_mut(&job) else { return };
+        let has_output = std::mem::replace(&mut record.checkpoints.released, last.log) != last.log;
+        record.checkpoints.last = Some(last);
+        if has_output {
+            self.tell();
+        }
     }
 
     /// Counts the claim of a service's run as a failed start. The caller goes on to fence the run,

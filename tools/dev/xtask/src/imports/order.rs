@@ -51,7 +51,10 @@ const DAEMON: &[(&str, &str)] = &[
     ("home_move/", "handlers returns source check pacing settle target requests handover"),
     ("home_move/handover/", "source target"),
     ("checkpoint/", "export replicas save restore sections"),
-    ("checkpoint/replicas/", "requests resume keeper seed commit state copies share disk"),
+    (
+        "checkpoint/replicas/",
+        "requests resume keeper seed commit stream state copies notes share disk",
+    ),
     ("checkpoint/save/", "baseline memory appended room"),
     ("checkpoint/restore/", "draft saved processes limits rights"),
     ("transfer/", "ports turns arrival gather terminal check"),

@@ -4,9 +4,9 @@
 //! when a majority has that record. Whichever record a takeover finds, its checkpoint exists.
 
 use super::copies::{self, Prefer};
-use super::disk;
 use super::share::Bounded;
-use super::state::{Chain, Work};
+use super::state::{Chain, Live, Timer, Work};
+use super::{disk, stream};
 use crate::checkpoint::save::Saved;
 use crate::cluster::failover::takeover;
 use crate::cluster::record::checkpoints::{Stored, COPIES};
@@ -14,12 +14,15 @@ use crate::cluster::record::JobRecord;
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::table::store;
 use crate::cluster::Cluster;
+use crate::host::tasks;
 use crate::host::time::{age, now_rfc3339};
 use crate::job::logs::held;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::Progress;
 use anyhow::{ensure, Context, Result};
 use holon_checkpoint_file::{Commit, Format, Writer};
+use holon_cluster_state::stream::Stream;
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -46,38 +49,46 @@ pub(crate) fn store(
     if !cluster.has_quorum() {
         return Err(Blocked::new(Cause::Job, "there is no quorum").fix("see `clusterctl status`"));
     }
-    // Otherwise files would accumulate while the majority refuses.
-    if let Some(last) = job.checkpoints.last.as_ref().filter(|last| !last.is_committed) {
-        publish(cluster, job, last.clone()).map_err(failed)?;
-    }
+    let job = &*finish_previous(cluster, job, work).map_err(failed)?;
     let usable = work.chain.take().filter(|chain| can_extend(cluster, job, chain));
     let mut chain = usable.map_or_else(|| begin(cluster, job), Ok).map_err(failed)?;
+    if job.checkpoints.tandem {
+        chain.writer.defer_sync();
+    }
     let seed = chain.seed.take();
     let previous = seed.as_ref().or(job.checkpoints.last.as_ref());
     let previous = previous.filter(|it| it.file == chain.file);
     let (taken, began) = (now_rfc3339(), Instant::now());
     let result = save(&mut chain).and_then(|saved| {
         let mut stored = Stored {
-            number: job.checkpoints.number() + 1,
             file: chain.file,
-            len: saved.commit.len,
-            digest: saved.commit.digest,
             taken,
-            pause_us: saved.pause_us,
             total_us: u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX),
             new_bytes: saved.commit.len - previous.map_or(0, |it| it.len),
-            total_bytes: saved.total_bytes,
-            log_len: saved.log_len,
-            log: saved.log,
-            relies: Some(saved.cpu.relies.bits()),
-            is_mixed: saved.cpu.is_mixed,
-            restores: inherited_restores(job),
-            ..Stored::default()
+            ..describe(job, &saved)
         };
+        let release = || held::release_packets(&cluster.node, job, saved.packets);
+        if let Some(live) = work.live.take_if(|live| stream::takes(cluster, job, live, &stored)) {
+            match in_stream(cluster, job, live, &mut stored, &mut chain.writer, release) {
+                Ok(live) => {
+                    work.live = Some(live);
+                    return Ok(stored);
+                }
+                Err(error) => log::info!("job {}: its stream has failed: {error:#}", job.job),
+            }
+        }
+        if job.checkpoints.tandem {
+            chain.writer.sync().map_err(failed)?;
+        }
         stored.holders = replicate(cluster, job, &stored, previous, progress).map_err(failed)?;
         progress("recording the checkpoint".into());
-        let release = || held::release_packets(&cluster.node, job, saved.packets);
-        publish_then(cluster, job, stored, release).map_err(failed)
+        // Replies have waited long enough for the first checkpoint of a file.
+        let is_first = stored.number == stored.file.first;
+        let live = if is_first { None } else { stream::open(cluster, job, &stored) };
+        let opened = live.as_ref().map(|it| it.stream);
+        let stored = publish_then(cluster, job, stored, opened, release).map_err(failed)?;
+        work.live = live;
+        Ok(stored)
     });
     // Even after an error, the record may name the new checkpoint.
     let last = cluster.job(job.job).and_then(|now| now.checkpoints.last);
@@ -92,6 +103,98 @@ pub(crate) fn store(
         Some(_) => work.chain = Some(chain),
     }
     result
+}
+
+fn describe(job: &JobRecord, saved: &Saved) -> Stored {
+    Stored {
+        number: job.checkpoints.number() + 1,
+        len: saved.commit.len,
+        digest: saved.commit.digest.clone(),
+        pause_us: saved.pause_us,
+        total_bytes: saved.total_bytes,
+        log_len: saved.log_len,
+        log: saved.log,
+        relies: Some(saved.cpu.relies.bits()),
+        is_mixed: saved.cpu.is_mixed,
+        restores: inherited_restores(job),
+        ..Stored::default()
+    }
+}
+
+/// Completes what the last attempt, or the last daemon, has left undone. Returns the new record.
+fn finish_previous<'a>(
+    cluster: &Arc<Cluster>,
+    job: &'a JobRecord,
+    work: &Work,
+) -> Result<Cow<'a, JobRecord>> {
+    let uncommitted = job.checkpoints.last.as_ref().filter(|last| !last.is_committed);
+    match (stream::abandoned(job, work.live.as_ref()), uncommitted) {
+        // A new checkpoint ends the stream too, but may reuse a number that a witness has noted.
+        (Some(stream), _) if stream.run == job.restarts => match end_of_stream(cluster, job) {
+            Ok(last) => return close_stream(cluster, job, last).map(Cow::Owned),
+            Err(error) => log::info!("job {}: cannot close its stream: {error:#}", job.job),
+        },
+        // Otherwise files would accumulate while the majority refuses.
+        (None, Some(last)) => drop(publish(cluster, job, last.clone())?),
+        _ => {}
+    }
+    Ok(Cow::Borrowed(job))
+}
+
+/// Finds and replicates the last checkpoint of an abandoned stream, which the record may lack.
+fn end_of_stream(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Stored> {
+    let sealed = stream::seal(cluster, job, false).context("it has no checkpoint")?;
+    let mut last = sealed.expected.clone();
+    if job.checkpoints.last.as_ref() != Some(&last) || !sealed.is_confirmed() {
+        last = sealed.obtain(cluster, &drop)?.0;
+        let has = |slot| copies::has(cluster, slot, job.job, &last, true).unwrap_or(false);
+        let mut sound = last.clone();
+        sound.holders.retain(|slot| *slot == cluster.node.own() || has(*slot));
+        last.holders = replicate(cluster, job, &last, Some(&sound), &drop)?;
+    }
+    Ok(last)
+}
+
+/// Returns the record afterwards.
+fn close_stream(cluster: &Arc<Cluster>, job: &JobRecord, last: Stored) -> Result<JobRecord> {
+    publish(cluster, job, last)?;
+    let now = cluster.job(job.job).context("it has ended in the meantime")?;
+    Ok(JobRecord { checkpoints: now.checkpoints, ..job.clone() })
+}
+
+/// Commits a checkpoint without the log, and calls `on_commit` as soon as no takeover can use an
+/// earlier one.
+fn in_stream(
+    cluster: &Arc<Cluster>,
+    job: &JobRecord,
+    mut live: Live,
+    stored: &mut Stored,
+    writer: &mut Writer,
+    on_commit: impl FnOnce(),
+) -> Result<Live> {
+    stored.holders = live.stream.witnesses.into();
+    let start = stored.len - stored.new_bytes;
+    stream::append(cluster, (job.job, live.stream), (&*stored, start), writer)?;
+    {
+        let jobs = &mut cluster.state().jobs;
+        let is_same = jobs.get(job.job).is_some_and(|now| is_same_run(now, job));
+        ensure!(is_same, "it has ended or moved in the meantime");
+        stored.is_committed = true;
+        jobs.advance_stream(job.job, stored.clone());
+    }
+    on_commit();
+    if live.announcement.is_due() {
+        live.announcement = Timer::after(cluster.node.time(stream::ANNOUNCE_TIME));
+        let (cluster, record) = (cluster.clone(), job.clone());
+        tasks::spawn(move || announce(&cluster, Some(record)));
+    }
+    Ok(live)
+}
+
+/// A move sends a copy of the record to the new home, which would miss a change.
+fn is_same_run(now: &JobRecord, job: &JobRecord) -> bool {
+    (&now.started, now.restarts, now.moving_to) == (&job.started, job.restarts, None)
+        && now.can_be_saved()
 }
 
 /// Stores a checkpoint whose file is already complete and durable on this node.
@@ -200,9 +303,10 @@ fn replicate(
     Ok(holders)
 }
 
-/// Puts a checkpoint into the record of the run `job`, and has a majority store that.
+/// Puts a checkpoint into the record of the run `job`, and has a majority store that. This closes
+/// its stream, so the checkpoint must include all released output.
 fn publish(cluster: &Arc<Cluster>, job: &JobRecord, stored: Stored) -> Result<Stored> {
-    publish_then(cluster, job, stored, || ())
+    publish_then(cluster, job, stored, None, || ())
 }
 
 /// Like [`publish`], but calls `on_commit` as soon as no takeover can use an earlier checkpoint.
@@ -210,17 +314,15 @@ fn publish_then(
     cluster: &Arc<Cluster>,
     job: &JobRecord,
     mut stored: Stored,
+    opened: Option<Stream>,
     on_commit: impl FnOnce(),
 ) -> Result<Stored> {
     let change = |stored: &Stored| {
         let mut state = cluster.state();
-        // A move sends a copy of the record to the new home, which would miss this change.
-        let is_same = |now: &JobRecord| {
-            (&now.started, now.restarts, now.moving_to) == (&job.started, job.restarts, None)
-                && now.can_be_saved()
-        };
-        state.jobs.get(job.job).filter(|now| is_same(now))?;
+        state.jobs.get(job.job).filter(|now| is_same_run(now, job))?;
         let set = |now: &mut JobRecord| {
+            let empty = Stream::empty(job.restarts, stored.number);
+            now.checkpoints.stream = opened.or(now.checkpoints.stream.and(Some(empty)));
             now.checkpoints.last = Some(stored.clone());
             if stored.is_committed {
                 now.checkpoints.released = stored.log;
@@ -248,6 +350,16 @@ fn publish_then(
 
 /// Tells the other nodes that the checkpoint in this home's `record` is committed.
 pub(super) fn announce(cluster: &Arc<Cluster>, record: Option<JobRecord>) {
+    // The commits of a stream get their revision only here. A home that is cut off must not outdate
+    // the record in which a majority gives the job up.
+    let record = match record {
+        Some(job) if job.checkpoints.open_stream().is_some() && cluster.has_quorum() => {
+            let jobs = &mut cluster.state().jobs;
+            let is_same = jobs.get(job.job).is_some_and(|now| is_same_run(now, &job));
+            is_same.then(|| jobs.change_own(cluster.node.own(), job.job, |_| ())).flatten()
+        }
+        record => record,
+    };
     // After a reboot, this node must not report the loss of the job with a revision already in use.
     store::write(cluster);
     cluster.broadcast(UpdateJobs { records: Vec::from_iter(record) });
@@ -261,6 +373,11 @@ pub(super) fn repair(
     work: &mut Work,
     verify: bool,
 ) -> Result<()> {
+    let closed = match stream::abandoned(job, work.live.as_ref()) {
+        Some(_) => Some(close_stream(cluster, job, end_of_stream(cluster, job)?)?),
+        None => None,
+    };
+    let job = closed.as_ref().unwrap_or(job);
     let Some(last) = &job.checkpoints.last else { return Ok(()) };
     let (mut sound, mut silent) = (Vec::new(), Vec::new());
     for &slot in &last.holders {

@@ -2,6 +2,7 @@
 //! needs only the bytes after it.
 
 use super::disk::{self, Output};
+use super::notes;
 use crate::cluster::nodes::load::time_for_memory;
 use crate::cluster::nodes::load::GetLoad;
 use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
@@ -14,6 +15,7 @@ use crate::rpc::{request, CallError, ACTION_TIME, QUERY_TIME};
 use crate::transfer::turns::MOVE_TIME;
 use anyhow::{anyhow, ensure, Result};
 use holon_checkpoint_file::{Commit, Format, Pipeline, Reader, Sink};
+use holon_cluster_state::stream::Stream;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::sync::Arc;
@@ -49,6 +51,15 @@ struct WriteReplica {
 }
 request!(WriteReplica => ());
 
+/// The last part of a checkpoint in a stream, which the receiver also notes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct WriteNoted {
+    part: WriteReplica,
+    stream: Stream,
+    stored: Stored,
+}
+request!(WriteNoted => ());
+
 pub(crate) fn register(cluster: &Arc<Cluster>) {
     let handlers = &cluster.handlers;
     handlers.add(&cluster.node, |node, HasCheckpoint { job, stored, verify }, _| {
@@ -61,25 +72,40 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
         }
         send(cluster, job, &stored, (to, 0), &drop).map(|()| true).map_err(refusal)
     });
-    handlers.add(cluster, |cluster, WriteReplica { job, file, start, end, offset }, envelope| {
-        let node = &cluster.node;
-        let write = || -> Result<()> {
-            let (mut output, rest) =
-                (Output::open(node, job, file, offset)?, end.saturating_sub(offset));
-            output.require_room(rest)?;
-            if offset == start {
-                super::share::require(cluster, job, rest)?;
-            }
-            // An earlier part may be sent again, to replace damaged or uncommitted bytes.
-            let mut receiver = Pipeline::BETWEEN_NODES.receiver(offset..end);
-            receiver.append(offset, &envelope.blob, |chunk| output.write_at(offset, chunk))?;
-            if receiver.position() >= end {
-                output.sync()?;
-            }
-            Ok(())
-        };
-        write().inspect_err(|_| disk::cut(node, job, file, start)).map_err(refusal)
+    handlers.add(cluster, |cluster, part: WriteReplica, envelope| {
+        let sync = |output: &mut Output, is_last| if is_last { output.sync() } else { Ok(()) };
+        write(cluster, &part, &envelope.blob, sync).map_err(refusal)
     });
+    handlers.add(cluster, |cluster, WriteNoted { part, stream, stored }, envelope| {
+        let note = |output: &mut Output, is_last: bool| {
+            ensure!(is_last, "a part of the checkpoint is missing");
+            notes::add(&cluster.node, (part.job, stream), &stored, || output.sync())
+        };
+        write(cluster, &part, &envelope.blob, note).map_err(refusal)
+    });
+}
+
+/// Writes a part, and tells `finish` whether it is the last one.
+fn write(
+    cluster: &Cluster,
+    &WriteReplica { job, file, start, end, offset }: &WriteReplica,
+    blob: &[u8],
+    finish: impl FnOnce(&mut Output, bool) -> Result<()>,
+) -> Result<()> {
+    let node = &cluster.node;
+    let write = || -> Result<()> {
+        let (mut output, rest) =
+            (Output::open(node, job, file, offset)?, end.saturating_sub(offset));
+        output.require_room(rest)?;
+        if offset == start {
+            super::share::require(cluster, job, rest)?;
+        }
+        // An earlier part may be sent again, to replace damaged or uncommitted bytes.
+        let mut receiver = Pipeline::BETWEEN_NODES.receiver(offset..end);
+        receiver.append(offset, blob, |chunk| output.write_at(offset, chunk))?;
+        finish(&mut output, receiver.position() >= end)
+    };
+    write().inspect_err(|_| disk::cut(node, job, file, start))
 }
 
 fn failed(cluster: &Cluster, slot: u32, error: CallError) -> anyhow::Error {
@@ -121,6 +147,45 @@ pub(crate) fn relay(
         && cluster.call(from, &request, time).map_err(|error| failed(cluster, from, error))?)
 }
 
+/// Why this node cannot get a checkpoint.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Missing {
+    #[error("all copies of its last checkpoint are damaged or gone")]
+    ForGood,
+    #[error("cannot fetch its last checkpoint: {0:#}")]
+    ForNow(anyhow::Error),
+}
+
+/// Opens a verified copy of a checkpoint, which it fetches if this node has none.
+pub(crate) fn obtain(
+    cluster: &Cluster,
+    job: u32,
+    stored: &Stored,
+    progress: Progress<'_>,
+) -> Result<Reader, Missing> {
+    let (node, mut missing) = (&cluster.node, Missing::ForGood);
+    let open = || disk::verify(node, job, stored, progress).map_err(Missing::ForNow);
+    if let Some(reader) = open()? {
+        return Ok(reader);
+    }
+    // Other nodes may have a copy too, from a repair that this record has missed.
+    let others = cluster.all_up().into_iter().filter(|slot| !stored.holders.contains(slot));
+    let sources = stored.holders.iter().copied().chain(others);
+    for from in sources.filter(|slot| *slot != node.own() && node.config.node(*slot).is_some()) {
+        let (name, size) = (node.config.name(from), stored.len >> 20);
+        progress(format!("fetching checkpoint {} from {name}: {size} MiB", stored.number));
+        match relay(cluster, job, stored, from, node.own()) {
+            Ok(true) => {
+                let damaged = || Missing::ForNow(anyhow!("it has arrived damaged"));
+                return open()?.ok_or_else(damaged);
+            }
+            Ok(false) => {}
+            Err(error) => missing = Missing::ForNow(error),
+        }
+    }
+    Err(missing)
+}
+
 /// Refuses a holder unless its release is known to read the checkpoint's sections.
 fn check_readable(cluster: &Cluster, to: u32, source: &File, stored: &Stored) -> Result<()> {
     let is_new = |version: &str| version.parse().is_ok_and(|it: u32| it >= Format::PIECES_VERSION);
@@ -149,6 +214,27 @@ pub(super) fn send(
     (to, start): (u32, u64),
     progress: Progress<'_>,
 ) -> Result<()> {
+    transfer(cluster, (job, None), stored, (to, start), progress)
+}
+
+/// Like [`send`], to the holder of a stream.
+pub(super) fn send_noted(
+    cluster: &Cluster,
+    (job, stream): (u32, Stream),
+    stored: &Stored,
+    start: u64,
+) -> Result<()> {
+    ensure!(start < stored.len, "the checkpoint is empty");
+    transfer(cluster, (job, Some(stream)), stored, (stream.witnesses[1], start), &drop)
+}
+
+fn transfer(
+    cluster: &Cluster,
+    (job, stream): (u32, Option<Stream>),
+    stored: &Stored,
+    (to, start): (u32, u64),
+    progress: Progress<'_>,
+) -> Result<()> {
     let (file, end, name) = (stored.file, stored.len, cluster.node.config.name(to));
     let source = File::open(disk::path(&cluster.node, job, file))?;
     check_readable(cluster, to, &source, stored)?;
@@ -156,8 +242,14 @@ pub(super) fn send(
         ensure!(cluster.job(job).is_none_or(|it| it.state != JobState::Ended), "the job has ended");
         let (done, all) = ((offset - start) >> 20, (end - start) >> 20);
         progress(format!("copying the checkpoint to {name}: {done} of {all} MiB"));
-        let request = WriteReplica { job, file, start, end, offset };
-        let written = cluster.call_with_blob(to, &request, blob, ACTION_TIME);
+        let part = WriteReplica { job, file, start, end, offset };
+        let written = match stream.filter(|_| Pipeline::BETWEEN_NODES.is_one_chunk(offset..end)) {
+            Some(stream) => {
+                let request = WriteNoted { part, stream, stored: stored.clone() };
+                cluster.call_with_blob(to, &request, blob, ACTION_TIME)
+            }
+            None => cluster.call_with_blob(to, &part, blob, ACTION_TIME),
+        };
         written.map_err(|error| failed(cluster, to, error))
     };
     Pipeline::BETWEEN_NODES.send(&source, start..end, put, || Ok(()))

@@ -1,5 +1,8 @@
 //! The checkpoint files on this node, which only root can read.
 
+#[cfg(test)]
+pub(super) mod sync_tests;
+
 use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::job_files::Progress;
@@ -19,7 +22,7 @@ const DIRECTORY: &str = "checkpoints";
 const RESERVE_DIVISOR: u64 = 20;
 const RESERVE_MAX: u64 = 1 << 30;
 /// A file that no record names is taken to be in transit for this long after its last write.
-const TRANSIT_TIME: Duration = Duration::from_secs(600);
+pub(super) const TRANSIT_TIME: Duration = Duration::from_secs(600);
 
 pub(crate) fn path(node: &Node, job: u32, FileId { run, first, nonce }: FileId) -> PathBuf {
     node.state_dir.join(DIRECTORY).join(format!("{job}.{run}.{first}.{nonce}"))
@@ -101,8 +104,15 @@ impl Sink for Output {
     }
 
     fn sync(&mut self) -> Result<()> {
-        self.0.sync()
+        sync(&self.0)
     }
+}
+
+/// Makes the content of a checkpoint file or of notes durable.
+pub(super) fn sync(file: &File) -> Result<()> {
+    #[cfg(test)]
+    let _observed = sync_tests::observe(file);
+    Ok(file.sync_data()?)
 }
 
 /// Frees all but the first `len` bytes of a file. With 0, it removes the file.

@@ -1,7 +1,7 @@
 //! Decides when a job's home takes a checkpoint or checks the copies, and removes garbage.
 
 use super::state::{Timer, Work, SCRUB_TIME};
-use super::{commit, disk};
+use super::{commit, disk, notes};
 use crate::checkpoint::save;
 use crate::checkpoint::Checkpoints;
 use crate::cluster::failover::takeover;
@@ -309,6 +309,7 @@ pub(crate) fn sweep(it: &Arc<Checkpoints>) {
     let mut jobs = takeover::due(&it.cluster);
     jobs.extend(it.cluster.state().jobs.alive_at(it.node.own()));
     it.replicas.retain(&jobs.iter().map(|record| record.job).collect::<Vec<_>>());
+    notes::sweep(&it.cluster);
     // A node that has just started, or is cut off, may have missed that it holds a copy.
     let (is_informed, busy) = (it.cluster.is_synced(), it.replicas.busy());
     for (job, file, idle) in disk::list(&it.node) {

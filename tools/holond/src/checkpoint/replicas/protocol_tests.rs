@@ -1,8 +1,11 @@
 //! Three daemons without a module, each with its own directory, that call each other directly.
 
-use super::resume::{self, Missing, RESTORES_MAX};
+mod streams;
+
+use super::copies::Missing;
+use super::resume::{self, RESTORES_MAX};
 use super::state::Work;
-use super::{commit, disk, requests::RollBack, seed, share, sweep};
+use super::{commit, disk, requests::RollBack, seed, share, stream, sweep};
 use crate::checkpoint::save::Saved;
 use crate::checkpoint::sections::{Clocks, Processes, PROCESSES};
 use crate::checkpoint::Checkpoints;
@@ -130,8 +133,12 @@ impl Nodes {
     fn recover(&self, slot: usize) -> Result<Vec<u8>, Missing> {
         self.power_off(0);
         let before = failure::confirm_loss(&self.all[slot].jobs, JOB, 1).expect("confirmed");
-        let last = before.checkpoints.last.expect("a checkpoint");
-        let reader = resume::obtain(self.cluster(slot), JOB, &last, &drop)?;
+        self.choose(slot, &before, false)
+    }
+
+    fn choose(&self, slot: usize, job: &JobRecord, by_hand: bool) -> Result<Vec<u8>, Missing> {
+        let sealed = stream::seal(self.cluster(slot), job, by_hand).expect("a checkpoint");
+        let (_, reader) = sealed.obtain(self.cluster(slot), &drop)?;
         let content: Content = reader.section("memory").expect("stored");
         Ok(reader.load(&content, usize::MAX).expect("readable"))
     }

@@ -1,7 +1,8 @@
 //! Starts a new run of a job from its last checkpoint, after a failure or at its user's request.
 
+use super::copies::Missing;
 use super::state::{Timer, Work};
-use super::{copies, disk, keeper, seed};
+use super::{disk, keeper, seed, stream};
 use crate::checkpoint::restore::{self, processes::is_misfit};
 use crate::checkpoint::Checkpoints;
 use crate::cluster::failover::{evidence, takeover};
@@ -28,45 +29,6 @@ const REFUSAL_TIME: Duration = Duration::from_secs(20);
 
 fn refuse(why: impl std::fmt::Display) -> ApiError {
     ApiError::new(Code::Refused, "", why)
-}
-
-/// Why this node cannot get a checkpoint.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Missing {
-    #[error("all copies of its last checkpoint are damaged or gone")]
-    ForGood,
-    #[error("cannot fetch its last checkpoint: {0:#}")]
-    ForNow(anyhow::Error),
-}
-
-/// Opens a verified copy of a checkpoint, which it fetches if this node has none.
-pub(crate) fn obtain(
-    cluster: &Cluster,
-    job: u32,
-    stored: &Stored,
-    progress: Progress<'_>,
-) -> Result<Reader, Missing> {
-    let (node, mut missing) = (&cluster.node, Missing::ForGood);
-    let open = || disk::verify(node, job, stored, progress).map_err(Missing::ForNow);
-    if let Some(reader) = open()? {
-        return Ok(reader);
-    }
-    // Other nodes may have a copy too, from a repair that this record has missed.
-    let others = cluster.all_up().into_iter().filter(|slot| !stored.holders.contains(slot));
-    let sources = stored.holders.iter().copied().chain(others);
-    for from in sources.filter(|slot| *slot != node.own() && node.config.node(*slot).is_some()) {
-        let (name, size) = (node.config.name(from), stored.len >> 20);
-        progress(format!("fetching checkpoint {} from {name}: {size} MiB", stored.number));
-        match copies::relay(cluster, job, stored, from, node.own()) {
-            Ok(true) => {
-                let damaged = || Missing::ForNow(anyhow::anyhow!("it has arrived damaged"));
-                return open()?.ok_or_else(damaged);
-            }
-            Ok(false) => {}
-            Err(error) => missing = Missing::ForNow(error),
-        }
-    }
-    Err(missing)
 }
 
 /// The record of the run that continues a job on the node `own`, which has a copy of `last`.
@@ -116,9 +78,10 @@ pub(super) fn take_over(
         takeover::give_up(&it.cluster, record, why);
         Ok(Resumption::Settled)
     };
-    let Some(mut last) = before.checkpoints.last.clone() else {
+    let Some(sealed) = stream::seal(&it.cluster, &before, false) else {
         return give_up("it was interrupted before its first checkpoint");
     };
+    let (last, recorded) = (&sealed.expected, before.checkpoints.number());
     if last.restores >= RESTORES_MAX {
         return give_up(&format!("{RESTORES_MAX} restores have not led to a new checkpoint"));
     }
@@ -127,11 +90,11 @@ pub(super) fn take_over(
         return Ok(Resumption::Unable);
     }
     let known = work.misfit.clone().filter(|(number, _)| *number == last.number);
-    if let Some(why) = known.map(|(_, why)| why).or_else(|| misfit(&it.cluster, &before, &last)) {
+    if let Some(why) = known.map(|(_, why)| why).or_else(|| misfit(&it.cluster, &before, last)) {
         return Ok(decline(it, job, work, why));
     }
-    let reader = match obtain(&it.cluster, job, &last, progress) {
-        Ok(reader) => reader,
+    let (mut last, reader) = match sealed.obtain(&it.cluster, progress) {
+        Ok(found) => found,
         Err(why @ Missing::ForGood) => return give_up(&why.to_string()),
         Err(why) => return Ok(decline(it, job, work, why.to_string())),
     };
@@ -139,11 +102,12 @@ pub(super) fn take_over(
         return Ok(decline(it, job, work, error.why));
     }
     // That may have taken long enough for the job to be killed, or to be taken over elsewhere.
-    let before = confirm()?;
-    if before.checkpoints.number() > last.number {
+    let mut before = confirm()?;
+    if before.checkpoints.number() > last.number.max(recorded) {
         return Err(refuse("a later checkpoint has become known"));
     }
     last.restores += 1;
+    before.checkpoints.stream = sealed.stream;
     let record = next_run(&before, last, it.node.own());
     failure::claim(&it.jobs, &record)?;
     let (started, chain) =
@@ -205,10 +169,11 @@ pub(super) fn roll_back(
         None => keeper::running(it, job).map_err(|blocked| blocked.error),
     };
     let before = current()?;
-    let last = before.checkpoints.last.clone().ok_or_else(|| {
+    let has_none = || {
         refuse("the cluster has no checkpoint of it")
             .fix("`clusterctl checkpoint JOB` and `run --checkpoint-every` store one")
-    })?;
+    };
+    before.checkpoints.last.as_ref().ok_or_else(has_none)?;
     if before.state == JobState::Lost {
         evidence::require_stopped(&it.cluster, &before)?;
     }
@@ -216,7 +181,9 @@ pub(super) fn roll_back(
     if is_lost {
         periodic::admit_again(&it.jobs, &before).map_err(|error| error.with_code(Code::Refused))?;
     }
-    let reader = obtain(&it.cluster, job, &last, progress).map_err(refuse)?;
+    // A job that still runs is never given up for a checkpoint that is in doubt.
+    let sealed = stream::seal(&it.cluster, &before, is_lost).ok_or_else(has_none)?;
+    let (last, reader) = sealed.obtain(&it.cluster, progress).map_err(refuse)?;
     restore::check_run(it, &reader, &before)?;
     let turn = it.transfers.outgoing.take_turn(job);
     let _turn = turn.ok_or_else(|| refuse("it is being moved or saved").fix("try again"))?;
@@ -238,6 +205,7 @@ pub(super) fn roll_back(
         let farewell = SessionOutput::Exited { status: EXIT_NODE_LOST, note, again: true };
         it.jobs.sessions.release_terminal(&it.jobs, job, Some(farewell));
     }
+    now.checkpoints.stream = sealed.stream;
     let record = next_run(&now, Stored { restores: 0, ..last.clone() }, own);
     failure::claim(&it.jobs, &record).map_err(|error| abandon(it, &record, error))?;
     start(it, &reader, &record, progress).map(|()| last)

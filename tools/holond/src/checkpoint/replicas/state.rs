@@ -8,6 +8,7 @@ use crate::host::time::age;
 use crate::job_files::Progress;
 use ckpt::cpu::Features;
 use holon_checkpoint_file::Writer;
+use holon_cluster_state::stream::Stream;
 use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -36,6 +37,7 @@ pub(crate) struct Work {
     /// The start time of the job and the run to which the rest applies.
     run: (String, u32),
     pub(crate) chain: Option<Chain>,
+    pub(super) live: Option<Live>,
     pub(super) next_checkpoint: Timer,
     /// How many periodic checkpoints in a row have failed.
     pub(crate) failures: u32,
@@ -61,6 +63,13 @@ pub(crate) struct Chain {
     pub(super) memo: save::Memo,
     /// What has been replicated ahead of the file's first checkpoint. No record names it.
     pub(super) seed: Option<Stored>,
+}
+
+/// A stream that this daemon has entered into the log, and in which nothing has failed.
+pub(super) struct Live {
+    pub(super) stream: Stream,
+    /// When the other nodes are next told of its commits.
+    pub(super) announcement: Timer,
 }
 
 /// A deadline that cannot overflow, whatever interval a user chooses. By default it has passed.

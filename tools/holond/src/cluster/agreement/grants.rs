@@ -1,6 +1,7 @@
 //! Enters job records into the log as grants, and merges the log's grants into the job table.
 
 use super::{is_open, propose, read, sync, unavailable, upgrade};
+use crate::cluster::record::checkpoints::Checkpoints;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::{merge, store};
 use crate::cluster::Cluster;
@@ -78,6 +79,12 @@ pub(super) fn entry(after: Position, record: &JobRecord) -> Result<Entry, ApiErr
 fn decode(grant: &Grant) -> Option<JobRecord> {
     let record = serde_json::from_str(&grant.record);
     record.inspect_err(|error| log::error!("a job record in the log is invalid: {error}")).ok()
+}
+
+/// What this node's copy of the log says about the checkpoints of a tandem job.
+pub(crate) fn tandem_checkpoints(cluster: &Cluster, record: &JobRecord) -> Option<Checkpoints> {
+    let grant = record.checkpoints.tandem.then(|| of(cluster, record))??;
+    decode(&grant).filter(|it| it.started == record.started).map(|it| it.checkpoints)
 }
 
 /// Merges a grant's record into the job table, and returns it.

@@ -38,7 +38,7 @@ fn catch_up(cluster: &Arc<Cluster>, seen: &JobRecord) {
         return;
     }
     if let Some(granted) = grants::of(cluster, seen).and_then(|it| grants::adopt(cluster, &it)) {
-        change_unconfirmed(cluster, seen, |it| it.checkpoints.learn(granted.checkpoints.last));
+        change_unconfirmed(cluster, seen, |it| it.checkpoints.catch_up(granted.checkpoints));
     }
 }
 

@@ -11,6 +11,7 @@ use crate::cluster::table::merge;
 use crate::cluster::Cluster;
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::{ApiError, Code};
+use holon_cluster_state::stream::{may_follow, prevails};
 use holon_cluster_state::{Position, JOB_NUMBER_MAX};
 use std::sync::Arc;
 
@@ -51,7 +52,7 @@ pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
             (gone.limits, gone.login_uid) = (granted.limits, granted.login_uid);
             gone.reset_connections = granted.reset_connections;
         }
-        gone.checkpoints.learn(granted.checkpoints.last);
+        gone.checkpoints.catch_up(granted.checkpoints);
     }
     Some(gone)
 }
@@ -80,9 +81,12 @@ pub(super) fn predecessor(cluster: &Arc<Cluster>, next: &JobRecord) -> Result<Po
     };
     let before = cluster.job(next.job).filter(is_before).ok_or(Unclaimed::Outdated)?;
     let basis = grants::basis(cluster, &before);
-    let Some(grant) = grants::of(cluster, &before).filter(|it| !it.leads_to(&basis)) else {
-        return Ok(basis);
-    };
+    let grant = grants::of(cluster, &before);
+    // This comes after the grant has been read, because the claim can overlook no later one.
+    if overlooks_output(cluster, &before, next) {
+        return Err(Unclaimed::Outdated);
+    }
+    let Some(grant) = grant.filter(|it| !it.leads_to(&basis)) else { return Ok(basis) };
     if basis.precedes(&grant.at) {
         return Err(Unclaimed::Outdated);
     }
@@ -92,6 +96,16 @@ pub(super) fn predecessor(cluster: &Arc<Cluster>, next: &JobRecord) -> Result<Po
             false => is_fenced(cluster, slot, &before),
         });
     are_stopped.then_some(grant.at).ok_or(Unclaimed::Contested)
+}
+
+/// Whether a tandem job may have released output since the checkpoint of `next` was chosen.
+fn overlooks_output(cluster: &Cluster, before: &JobRecord, next: &JobRecord) -> bool {
+    let (granted, next) = (grants::tandem_checkpoints(cluster, before), &next.checkpoints);
+    let is_outdated = granted.is_some_and(|granted| {
+        let both = granted.last.as_ref().zip(next.last.as_ref());
+        both.is_some_and(|(last, own)| prevails((granted.stream, last), (next.stream, own)))
+    });
+    is_outdated || !may_follow(next.stream, before.checkpoints.stream)
 }
 
 /// Has a node end its run number `run` of a job, if `record` supersedes it.

@@ -8,6 +8,7 @@ use crate::config::Config;
 use crate::host::time::{age, now_rfc3339};
 use holon_api::arg::shortened_to;
 use holon_api::rows::{CheckpointFailure, StoredCheckpoint};
+use holon_cluster_state::stream::{prevails, Numbered, Stream};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -42,6 +43,9 @@ pub(crate) struct Checkpoints {
     pub(crate) final_log: Option<FinalLog>,
     pub(crate) exit: Option<CommittedExit>,
     pub(crate) last: Option<Stored>,
+    /// While this is open, its witnesses may have committed checkpoints that follow `last`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stream: Option<Stream>,
     /// Whether a lender may run the job.
     pub(crate) may_leave: bool,
     /// Its latest loan, which may be over.
@@ -108,7 +112,7 @@ pub(crate) struct Stored {
     pub(crate) digest: String,
     /// The slots of the nodes that have a copy.
     pub(crate) holders: Vec<u32>,
-    /// Whether a majority has stored this, so that no takeover can use an earlier checkpoint.
+    /// Whether a majority or a stream has this, so that no takeover can use an earlier checkpoint.
     pub(crate) is_committed: bool,
     /// Whether it has the form of an exported file, and may come from a lender.
     #[serde(default)]
@@ -191,8 +195,21 @@ impl Checkpoints {
         self.last.as_ref().map_or(&[], |last| &last.holders)
     }
 
+    pub(crate) fn open_stream(&self) -> Option<Stream> {
+        self.stream.filter(|it| !it.is_closed)
+    }
+
+    /// Adopts what the log knows, if that is later.
+    pub(crate) fn catch_up(&mut self, granted: Self) {
+        let Some(last) = &granted.last else { return };
+        if self.last.as_ref().is_none_or(|it| prevails((granted.stream, last), (self.stream, it))) {
+            (self.stream, self.last) = (self.stream.max(granted.stream), None);
+            self.learn(granted.last);
+        }
+    }
+
     /// Adopts the last checkpoint that another node knows of, if it is a later one.
-    pub(crate) fn learn(&mut self, other: Option<Stored>) {
+    fn learn(&mut self, other: Option<Stored>) {
         let Some(other) = other.filter(|other| other.number > self.number()) else { return };
         if other.is_committed {
             self.released = other.log;
@@ -201,6 +218,16 @@ impl Checkpoints {
             self.released.start = other.log.start;
         }
         self.last = Some(other);
+    }
+}
+
+impl Numbered for Stored {
+    fn number(&self) -> u64 {
+        self.number
+    }
+
+    fn run(&self) -> u32 {
+        self.file.run
     }
 }
 

@@ -2,7 +2,7 @@
 //! is enough to fence it.
 
 use super::state::{Loan, LEASE_TIME};
-use crate::checkpoint::replicas::resume;
+use crate::checkpoint::replicas::copies;
 use crate::checkpoint::replicas::state::Timer;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::tasks;
@@ -73,7 +73,7 @@ pub(super) fn take_back(it: &Lending, loan: &Loan, reason: &str, detail: Option<
         let Some(signal) = signal else { return failure::fence(&it.jobs, job, reason) };
         let last = record.checkpoints.last.as_ref().context("it has no checkpoint");
         let finished = last.and_then(|last| {
-            let reader = resume::obtain(&it.cluster, job, last, progress)?;
+            let reader = copies::obtain(&it.cluster, job, last, progress)?;
             finish(it, loan, (&record, &reader), end::status_code(signal), progress)
         });
         if let Err(error) = finished {
