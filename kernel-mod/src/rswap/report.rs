@@ -132,6 +132,10 @@ pub(super) fn impact(_file: &OpenFile, arg: u64) -> Result<u64> {
 /// dropped between steps: a page that moves meanwhile may be missed or counted twice.
 fn affected_processes(slot: Option<Slot>) -> Result<Vec<uapi::MemProcess>> {
     let (mut found, mut tags) = (Vec::new(), Vec::new());
+    // Each list of processes asks for this, and the table is large even while it is empty.
+    if owner::inspect(|owner, _| owner.in_use()).unwrap_or(0) == 0 {
+        return Ok(found);
+    }
     found.try_reserve_exact(PROCESSES_MAX)?;
     tags.try_reserve_exact(SCAN_STEP as usize)?;
     let table_len = owner::inspect(|owner, _| owner.table_len()).unwrap_or(0);
