@@ -156,6 +156,7 @@ counters_of! {
         peer_up => c"peer_up",
         peer_down => c"peer_down",
         stalls => c"stalls",
+        link_visits => c"link_visits",
     }
 }
 
