@@ -64,6 +64,7 @@ const OF_THREE: &[Bench] = &[
     ("idle", idle::run),
     ("idle-guest", idle::with_guest),
     ("server-pause", connections::pause),
+    ("server-cold", connections::cold),
     ("server-proxied", connections::proxied),
     ("files-calls", files::calls),
     ("files-lent", files::lent),

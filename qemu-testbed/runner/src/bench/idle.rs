@@ -34,18 +34,17 @@ pub(super) fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
 
 /// A node with a sleeping process of another node's job, which turns the system call probe on.
 pub(super) fn with_guest(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    const EXEMPT: &str = "until grep -q 0 /proc/sys/holon/syscall_probe_self; do sleep 1; done";
-    let sides = [("with a guest", Bar::AtMost(1.05)), ("in a job, with a guest", Bar::Shown)];
+    let sides = [("with a guest", Bar::AtMost(1.05)), ("in a job, with a guest", Bar::AtMost(1.2))];
     compare(cluster, report, sides, |cluster| {
         let job = cluster.run(HOME, "--balance -- sleep 100000")?;
         let id = cluster.find(HOME, job, "sleep")?;
         cluster.migrate(&id, NODE)?;
-        cluster.sh(NODE, &format!("timeout {} sh -c '{EXEMPT}'", SOON.as_secs()))?;
+        await_exemptions(cluster)?;
         if options::profile() {
             profile::during(cluster, "with a guest", || turn(cluster, ""))?;
         }
         let outside = turn(cluster, "")?;
-        let inside = turn(cluster, "clusterctl run --no-balance --cwd / --")?;
+        let inside = turn(cluster, "clusterctl run --cwd / --")?;
         cluster.sees_on(HOME, &id, NODE)?;
         cluster.sh(HOME, &format!("clusterctl job kill {job}"))?;
         cluster.ended(HOME, job, SOON).map(|()| [outside, inside])
@@ -69,11 +68,17 @@ pub(super) fn calls(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     };
     let job = cluster.run(HOME, "--balance -- sleep 100000")?;
     cluster.migrate(&cluster.find(HOME, job, "sleep")?, NODE)?;
+    await_exemptions(cluster)?;
     let ours = per_call("clusterctl run --")?;
     guests::end_job(cluster, job)?;
     let bare = without_module(cluster, || per_call(""))?;
     println!("instructions per call: in a job {ours:.1?}, no module {bare:.1?}");
     report.ratio("getppid in a job: to no module, instructions", &ours, &bare, Bar::AtMost(1.2))
+}
+
+fn await_exemptions(cluster: &Cluster) -> Result<()> {
+    const EXEMPT: &str = "until grep -q 0 /proc/sys/holon/syscall_probe_self; do sleep 1; done";
+    cluster.sh(NODE, &format!("timeout {} sh -c '{EXEMPT}'", SOON.as_secs())).map(drop)
 }
 
 fn compare<const N: usize>(
