@@ -40,6 +40,11 @@ pub(crate) fn check_started(scope: &str, end: Instant) -> Result<()> {
     Bus::connect(end)?.run_job("StartUnit", &(scope, "fail"))
 }
 
+/// The limit on the tasks of a unit that sets none; `u64::MAX` if there is no limit.
+pub(crate) fn default_tasks_max(end: Instant) -> Result<u64> {
+    Bus::connect(end)?.number("DefaultTasksMax")
+}
+
 /// Calls `StartUnit` or `StopUnit`, without waiting for the unit.
 pub(crate) fn queue(method: &str, unit: &str, time: Duration) -> Result<()> {
     let mut bus = Bus::connect(Instant::now() + time)?;

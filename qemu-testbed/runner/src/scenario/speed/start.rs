@@ -11,11 +11,13 @@ const SCOPE: &str = "holon-jobs-1000.scope";
 const KEEPER: &str = "\"/bin/cat\"";
 const SYSTEMD: &str = "/run/systemd/private";
 /// What systemd must show for the scope.
-const PROPERTIES: [(&str, &str); 7] = [
+const PROPERTIES: [(&str, &str); 8] = [
     ("Slice", "user-1000.slice"),
     ("CollectMode", "inactive-or-failed"),
     ("Delegate", "yes"),
     ("DelegateControllers", "cpu memory pids"),
+    // Any other policy would end all jobs of a user when one runs out of memory.
+    ("OOMPolicy", "continue"),
     ("TimeoutStopUSec", "5s"),
     ("Before", "holond-shutdown.service"),
     ("After", "network.target"),
@@ -118,5 +120,7 @@ fn check_scope(cluster: &Cluster, node: usize, job: u32) -> Result<()> {
     ensure!(cgroup.ends_with(&path), "node{node}: the job's init is in {cgroup}");
     let limit = cluster.sh(node, &format!("cat /sys/fs/cgroup{path}/memory.max"))?;
     ensure!(limit == "67108864", "node{node}: the job's memory limit is {limit}");
+    let tasks = cluster.sh(node, &format!("cat /sys/fs/cgroup{path}/pids.max"))?;
+    ensure!(tasks != "max", "node{node}: the job lacks systemd's default limit on tasks");
     Ok(())
 }

@@ -60,7 +60,8 @@ impl Room {
         let of_node = available().unwrap_or(0);
         // The cgroup of a job that has exited is gone, and its snapshot is still valid.
         let free = |(dir, limit): &(PathBuf, u64)| {
-            let is_shared = dir.extension().is_some_and(|it| it == "slice");
+            let is_shared =
+                dir.extension().is_some_and(|it| it == "slice") || cgroup::shared::is_scope(dir);
             Some(limit.saturating_sub(unreclaimable(dir)? + if is_shared { others } else { 0 }))
         };
         self.limits.iter().filter_map(free).fold(of_node.saturating_sub(others), u64::min)

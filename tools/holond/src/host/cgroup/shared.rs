@@ -24,6 +24,8 @@ const IDLE_TIME: Duration = Duration::from_secs(300);
 const KEEPER: &str = "keeper";
 /// The period of a CPU limit, which is also the default of systemd.
 const CPU_PERIOD_US: u64 = 100_000;
+/// The largest number that `pids.max` accepts.
+const PID_MAX_LIMIT: u64 = 1 << 22;
 
 static KEEPERS: Mutex<BTreeMap<u32, Keeper>> = Mutex::new(BTreeMap::new());
 /// Held while a user's scope is changed, so that a new cgroup is not taken for an abandoned one.
@@ -32,6 +34,9 @@ static TURNS: LazyLock<Turns> = LazyLock::new(Turns::default);
 struct Keeper {
     process: Child,
     last_used: Instant,
+    /// The limit that each job would have in a scope of its own. It keeps one job from using up the
+    /// tasks of the slice, which its user needs to log in and kill it.
+    tasks_max: u64,
 }
 
 impl Keeper {
@@ -39,12 +44,16 @@ impl Keeper {
         let mut command = Command::new("/bin/cat");
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let process = command.spawn().context("cannot execute /bin/cat")?;
-        let keeper = Self { process, last_used: Instant::now() };
+        let mut keeper = Self { process, last_used: Instant::now(), tasks_max: u64::MAX };
         if let Err(error) = open(uid, keeper.process.id(), end) {
             drop(keeper);
             // systemd leaves the directory behind if the keeper has entered it as the scope ended.
             let _ = remove_tree(&directory(uid));
             return Err(error);
+        }
+        match systemd::default_tasks_max(end) {
+            Ok(count) => keeper.tasks_max = count,
+            Err(error) => log::warn!("only its slice limits the tasks of UID {uid}: {error:#}"),
         }
         Ok(keeper)
     }
@@ -79,6 +88,11 @@ pub(super) fn in_slice(slice: &Path) -> Option<PathBuf> {
     owner(slice).map(directory)
 }
 
+/// Whether a cgroup is a user's shared scope.
+pub(crate) fn is_scope(dir: &Path) -> bool {
+    dir.parent().and_then(in_slice).is_some_and(|it| it == dir)
+}
+
 /// Creates an instance's cgroup in its user's scope, and moves the process `pid` into it.
 pub(crate) fn create(
     instance: Instance,
@@ -95,9 +109,10 @@ pub(crate) fn create(
         None => Keeper::start(uid, end)?,
     };
     keeper.last_used = Instant::now();
+    let settings = settings(limits, keeper.tasks_max);
     KEEPERS.lock().insert(uid, keeper);
     let dir = directory(uid).join(leaf(instance));
-    populate(&dir, limits, pid).with_context(|| format!("cannot set up {}", dir.display()))
+    populate(&dir, &settings, pid).with_context(|| format!("cannot set up {}", dir.display()))
 }
 
 /// Moves a keeper into a user's scope, which is created unless it still has jobs.
@@ -106,7 +121,7 @@ fn open(uid: u32, keeper: u32, end: Instant) -> Result<()> {
     let is_new = !scope.exists();
     if is_new {
         let mut properties = super::properties(format!("Holon jobs of UID {uid}"), uid, keeper);
-        // As for a login, the limit of the slice applies.
+        // The default applies to each job instead.
         properties.push(("TasksMax", Value::U64(u64::MAX)));
         systemd::start_transient(&unit(uid), properties, end)?;
     }
@@ -131,23 +146,25 @@ fn enter(scope: &Path, keeper: u32) -> io::Result<()> {
     fs::write(scope.join("cgroup.subtree_control"), line)
 }
 
-fn populate(dir: &Path, limits: Resources, pid: u32) -> io::Result<()> {
+fn populate(dir: &Path, settings: &[(&str, String)], pid: u32) -> io::Result<()> {
     // The cgroup of an earlier visit must not pass on its counts of CPU time and OOM kills.
     if dir.exists() {
         remove_tree(dir)?;
     }
     fs::create_dir(dir)?;
     // The init reports a limit whose controller is missing.
-    for (file, value) in settings(limits).filter(|(file, _)| dir.join(file).exists()) {
+    for (file, value) in settings.iter().filter(|(file, _)| dir.join(file).exists()) {
         fs::write(dir.join(file), value)?;
     }
     fs::write(dir.join("cgroup.procs"), pid.to_string())
 }
 
-fn settings(limits: Resources) -> impl Iterator<Item = (&'static str, String)> {
+fn settings(limits: Resources, tasks_max: u64) -> Vec<(&'static str, String)> {
     let memory = limits.memory_bytes.map(|bytes| ("memory.max", bytes.to_string()));
     let quota_us = limits.cpu_percent.map(|percent| u64::from(percent) * CPU_PERIOD_US / 100);
-    memory.into_iter().chain(quota_us.map(|us| ("cpu.max", format!("{us} {CPU_PERIOD_US}"))))
+    let cpu = quota_us.map(|us| ("cpu.max", format!("{us} {CPU_PERIOD_US}")));
+    let tasks = (tasks_max <= PID_MAX_LIMIT).then(|| ("pids.max", tasks_max.to_string()));
+    [memory, cpu, tasks].into_iter().flatten().collect()
 }
 
 /// Removes the empty cgroups that jobs have left behind, and lets idle scopes end.
@@ -176,9 +193,9 @@ mod tests {
     #[test]
     fn limits_are_written_as_systemd_would() {
         let limits = Resources { memory_bytes: Some(4096), cpu_percent: Some(150) };
-        let expected = [("memory.max", "4096".to_owned()), ("cpu.max", "150000 100000".to_owned())];
-        assert_eq!(Vec::from_iter(settings(limits)), expected);
-        assert_eq!(settings(Resources { memory_bytes: None, cpu_percent: None }).count(), 0);
+        let expected = [("memory.max", "4096"), ("cpu.max", "150000 100000"), ("pids.max", "4915")];
+        assert_eq!(settings(limits, 4915), expected.map(|(file, value)| (file, value.to_owned())));
+        assert!(settings(Resources { memory_bytes: None, cpu_percent: None }, u64::MAX).is_empty());
     }
 
     #[test]
@@ -186,5 +203,7 @@ mod tests {
         let scope = |slice: &str| in_slice(&Path::new(USERS).join(slice));
         let expected = Path::new(USERS).join("user-1000.slice/holon-jobs-1000.scope");
         assert_eq!([scope("user-1000.slice"), scope("user-x.slice")], [Some(expected), None]);
+        let is_it = |name: &str| is_scope(&Path::new(USERS).join("user-1000.slice").join(name));
+        assert_eq!(["holon-jobs-1000.scope", "holon-job-7.0.scope"].map(is_it), [true, false]);
     }
 }

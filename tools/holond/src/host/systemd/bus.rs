@@ -10,9 +10,11 @@ use std::io::{BufReader, ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Instant;
 use zvariant::serialized::{Context, Data};
-use zvariant::{ObjectPath, OwnedObjectPath, Type, Value, LE};
+use zvariant::{ObjectPath, OwnedObjectPath, OwnedValue, Type, Value, LE};
 
 const SOCKET: &str = "/run/systemd/private";
+const MANAGER: &str = "org.freedesktop.systemd1.Manager";
+const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
 
 /// The length of the part of a header that precedes its fields.
 const FIXED_LEN: usize = 16;
@@ -81,7 +83,17 @@ impl Bus {
         method: &str,
         args: &(impl Serialize + Type),
     ) -> Result<R> {
-        self.stream.get_mut().write_all(&encode(method, args)?)?;
+        self.exchange(&encode(MANAGER, method, args)?)
+    }
+
+    /// Reads a property of the manager whose type is `t`.
+    pub(super) fn number(mut self, name: &str) -> Result<u64> {
+        let value: OwnedValue = self.exchange(&encode(PROPERTIES, "Get", &(MANAGER, name))?)?;
+        Ok(u64::try_from(value)?)
+    }
+
+    fn exchange<R: DeserializeOwned + Type>(&mut self, call: &[u8]) -> Result<R> {
+        self.stream.get_mut().write_all(call)?;
         loop {
             let message = self.receive()?;
             match message.kind {
@@ -138,12 +150,12 @@ impl Bus {
     }
 }
 
-fn encode<A: Serialize + Type>(method: &str, args: &A) -> Result<Vec<u8>> {
+fn encode<A: Serialize + Type>(interface: &str, method: &str, args: &A) -> Result<Vec<u8>> {
     let pad = |bytes: &mut Vec<u8>| bytes.resize(bytes.len().next_multiple_of(8), 0);
     let body = zvariant::to_bytes(context(), args)?;
     let fields = vec![
         (PATH, Value::from(ObjectPath::try_from("/org/freedesktop/systemd1")?)),
-        (INTERFACE, Value::from("org.freedesktop.systemd1.Manager")),
+        (INTERFACE, Value::from(interface)),
         (MEMBER, Value::from(method)),
         (DESTINATION, Value::from("org.freedesktop.systemd1")),
     ];
@@ -171,18 +183,29 @@ mod tests {
     const SIGNAL: u8 = 4;
 
     fn message(kind: u8, member: &str, args: &(impl Serialize + Type)) -> Vec<u8> {
-        let mut bytes = encode(member, args).expect("encoded");
+        let mut bytes = encode(MANAGER, member, args).expect("encoded");
         bytes[1] = kind;
         bytes
     }
 
-    fn outcome(messages: &[&[u8]]) -> Result<(), String> {
+    /// A connection that has received these messages, and its other end.
+    fn connection(messages: &[&[u8]]) -> (Bus, UnixStream) {
         let (ours, mut theirs) = UnixStream::pair().expect("sockets");
         write!(theirs, "DATA\r\nOK {:032}\r\n", 0).expect("sent");
         theirs.write_all(&messages.concat()).expect("sent");
         let bus = Bus::authenticate(ours, Instant::now() + Duration::from_secs(2));
-        let result = bus.expect("accepted").run_job("StartUnit", &("a.scope", "fail"));
-        result.map_err(|error| error.to_string())
+        (bus.expect("accepted"), theirs)
+    }
+
+    fn outcome(messages: &[&[u8]]) -> Result<(), String> {
+        let (bus, _theirs) = connection(messages);
+        bus.run_job("StartUnit", &("a.scope", "fail")).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_property_arrives_as_a_variant() {
+        let (bus, _theirs) = connection(&[&message(RETURN, "", &Value::U64(4915))]);
+        assert_eq!(bus.number("DefaultTasksMax").expect("a number"), 4915);
     }
 
     #[test]
@@ -203,7 +226,7 @@ mod tests {
 
     #[test]
     fn arguments_are_not_a_structure() {
-        let bytes = encode("StartUnit", &("a", "b")).expect("encoded");
+        let bytes = encode(MANAGER, "StartUnit", &("a", "b")).expect("encoded");
         assert!(bytes.ends_with(b"\x08\x01g\0\x02ss\0\x01\0\0\0a\0\0\0\x01\0\0\0b\0"));
     }
 }
