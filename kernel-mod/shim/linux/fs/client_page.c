@@ -278,6 +278,7 @@ static bool holonfs_has_page(struct inode *inode, pgoff_t index)
 static vm_fault_t holonfs_fault(struct vm_fault *vmf)
 {
 	struct inode *inode = file_inode(vmf->vma->vm_file);
+	const loff_t pos = (loff_t)vmf->pgoff << PAGE_SHIFT;
 	vm_fault_t result;
 
 	/* kpi_mm_unshare() needs a private page, but not the file's data in it. */
@@ -288,9 +289,11 @@ static vm_fault_t holonfs_fault(struct vm_fault *vmf)
 	}
 	if (holonfs_drop_old_pages(inode))
 		return VM_FAULT_SIGBUS;
-	result = filemap_fault(vmf);
-	if (result & VM_FAULT_MAJOR)
+	/* A major fault can drop the lock on the mapping, after which the inode may be freed. */
+	if (!filemap_range_has_page(inode->i_mapping, pos, pos) &&
+	    holonfs_has_page(inode, vmf->pgoff))
 		kapi_inode_count_major_fault(holonfs_priv(inode));
+	result = filemap_fault(vmf);
 	/* The cached size may have been stale. */
 	if (result == VM_FAULT_SIGBUS && !holonfs_refresh(inode) &&
 	    holonfs_has_page(inode, vmf->pgoff))
