@@ -102,7 +102,7 @@ impl PageGet {
 pub enum PageStatus {
     /// The page's data follows.
     Data,
-    /// The page was never written; it is zero.
+    /// The page contains only zeros.
     Zero,
     /// The address space is unknown, or the page is not mapped.
     Gone,
