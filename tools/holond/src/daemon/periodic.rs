@@ -116,6 +116,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             // Writing can block on the disk.
             keeper.run(&daemon.cluster, |cluster| store::write(cluster));
         }
+        replicas::rehearsal::tick(&daemon.checkpoints);
         if due.jobs {
             logs::cut(&daemon.jobs);
             daemon.supervision.tick();

@@ -53,7 +53,7 @@ const DAEMON: &[(&str, &str)] = &[
     ("checkpoint/", "export replicas save restore sections"),
     (
         "checkpoint/replicas/",
-        "requests resume keeper seed commit stream state copies notes share disk",
+        "requests resume rehearsal keeper seed commit stream state copies notes share disk",
     ),
     ("checkpoint/save/", "baseline memory appended room"),
     ("checkpoint/restore/", "draft saved processes limits rights"),

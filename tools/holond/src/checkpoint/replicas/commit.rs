@@ -127,7 +127,11 @@ fn finish_previous<'a>(
     job: &'a JobRecord,
     work: &Work,
 ) -> Result<Cow<'a, JobRecord>> {
-    let uncommitted = job.checkpoints.last.as_ref().filter(|last| !last.is_committed);
+    // The claim of the run has recorded the restored checkpoint, and replies are waiting.
+    let restored = job.checkpoints.restored.filter(|_| job.is_restored_run());
+    let claimed = restored.filter(|_| job.checkpoints.tandem).map(|it| it.number);
+    let is_open = |last: &&Stored| !last.is_committed && Some(last.number) != claimed;
+    let uncommitted = job.checkpoints.last.as_ref().filter(is_open);
     match (stream::abandoned(job, work.live.as_ref()), uncommitted) {
         // A new checkpoint ends the stream too, but may reuse a number that a witness has noted.
         (Some(stream), _) if stream.run == job.restarts => match end_of_stream(cluster, job) {

@@ -13,6 +13,7 @@ pub(crate) mod keeper;
 mod notes;
 #[cfg(test)]
 mod protocol_tests;
+pub(crate) mod rehearsal;
 pub(crate) mod requests;
 pub(crate) mod resume;
 mod seed;

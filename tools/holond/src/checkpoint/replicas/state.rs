@@ -23,6 +23,8 @@ pub(crate) struct State {
     entries: Mutex<HashMap<u32, Arc<Entry>>>,
     /// The tandem jobs that have their thread.
     pub(super) in_tandem: Mutex<HashSet<u32>>,
+    /// The jobs whose restore has been rehearsed since their home went down.
+    pub(super) rehearsed: Mutex<HashSet<u32>>,
 }
 
 #[derive(Default)]

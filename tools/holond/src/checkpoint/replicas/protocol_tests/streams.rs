@@ -4,9 +4,9 @@ use super::{memory, Nodes, JOB, MIB};
 use crate::checkpoint::replicas::copies::Missing;
 use crate::checkpoint::replicas::disk::sync_tests::{self, Counts};
 use crate::checkpoint::replicas::state::{Timer, Work};
-use crate::checkpoint::replicas::{commit, disk, notes, resume, stream};
+use crate::checkpoint::replicas::{commit, disk, notes, rehearsal, resume, stream};
 use crate::cluster::agreement::grants;
-use crate::cluster::record::checkpoints::Stored;
+use crate::cluster::record::checkpoints::{Restored, Stored};
 use crate::cluster::table::store;
 use crate::job::lifecycle::failure;
 use holon_checkpoint_file::BLOCK_LEN;
@@ -134,6 +134,29 @@ fn a_restarted_daemon_continues_after_the_last_checkpoint_of_its_stream() {
             assert_eq!((nodes.repair(), nodes.logged_number()), (vec![0, 1], 3));
         }
         assert_eq!(nodes.store(b"1234").expect("stored").number, 4);
+    }
+}
+
+#[test]
+fn the_holder_rehearses_a_takeover_once() {
+    let nodes = Nodes::streaming();
+    let due = || [1, 2].map(|slot| rehearsal::take_due(&nodes.all[slot]).len());
+    assert_eq!(due(), [0, 0]);
+    nodes.power_off(0);
+    assert_eq!([due(), due()], [[1, 0], [0, 0]]);
+}
+
+#[test]
+fn the_first_checkpoint_of_a_restored_run_does_not_record_the_previous_one_again() {
+    for is_restored in [false, true] {
+        let mut nodes = Nodes::streaming();
+        let restored = Restored { run: nodes.job(0).restarts, number: 2, log_len: 0 };
+        nodes.cluster(0).state().jobs.change(JOB, |it| {
+            it.checkpoints.restored = is_restored.then_some(restored);
+            it.checkpoints.last.as_mut().expect("stored").is_committed = false;
+        });
+        nodes.lost.lock().extend([(1, "AppendLog"), (2, "AppendLog")]);
+        assert_eq!(nodes.store(b"123").is_ok(), is_restored, "only the stream needs no log");
     }
 }
 
