@@ -99,7 +99,13 @@ impl Shared {
     /// Stops watching the directories that no move has used for this long.
     pub(crate) fn drop_idle_snapshots(&self, time: Duration) {
         if let Some(mut all) = self.snapshots.try_lock() {
-            all.retain(|_, (_, used)| used.elapsed() < time);
+            all.retain(|_, (snapshot, used)| {
+                // The other moves wait for a copy, however long it takes.
+                if Arc::strong_count(snapshot) > 1 {
+                    *used = Instant::now();
+                }
+                used.elapsed() < time
+            });
         }
     }
 
@@ -204,6 +210,10 @@ mod tests {
         fs::write(top.path().join("hosts"), "")?;
         assert_ne!(next().version, first.version);
         let second = settled().context("endless")?;
+        let long = Duration::from_secs(20);
+        shared.snapshots.lock().values_mut().for_each(|(_, used)| *used -= long);
+        shared.drop_idle_snapshots(long);
+        assert_eq!(Arc::strong_count(&second), 2, "it is being copied");
         shared.drop_idle_snapshots(Duration::ZERO);
         assert_eq!(Arc::strong_count(&second), 1);
         Ok(())

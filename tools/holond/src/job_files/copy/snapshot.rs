@@ -9,7 +9,7 @@ use anyhow::Result;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use nix::sys::statfs::{self, fstatfs, FsType};
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd};
@@ -50,14 +50,14 @@ impl Snapshot {
     /// Walks the tree. Unless it `watches`, or at a limit of inotify, the result is never current.
     pub(crate) fn take(tree: &Tree, watches: bool) -> Result<Self> {
         let flags = InitFlags::IN_CLOEXEC;
-        let inotify = if watches { Inotify::init(flags).ok() } else { None };
-        let is_complete = Cell::new(true);
+        let inotify = RefCell::new(if watches { Inotify::init(flags).ok() } else { None });
         let watch = |directory: &File, name: &OsStr| {
-            if let Some(inotify) = inotify.as_ref().filter(|_| is_complete.get()) {
+            // All of root's programs share the limit, so the watches are released at once.
+            inotify.borrow_mut().take_if(|inotify| {
                 let path =
                     Path::new(&format!("/proc/self/fd/{}", directory.as_raw_fd())).join(name);
-                is_complete.set(inotify.add_watch(path.as_path(), CHANGES).is_ok());
-            }
+                inotify.add_watch(path.as_path(), CHANGES).is_err()
+            });
         };
         let began = seconds()?;
         watch(&tree.top, OsStr::new("."));
@@ -66,7 +66,7 @@ impl Snapshot {
         let recent = began - 1..=seconds()?;
         let is_settled = !entries.iter().any(|it| recent.contains(&it.stat.st_ctime));
         let version = is_settled.then(|| hash(&entries));
-        Ok(Self { entries, version, changes: inotify.filter(|_| is_complete.get()) })
+        Ok(Self { entries, version, changes: inotify.into_inner() })
     }
 
     /// Whether the tree is known not to have changed since the walk began.
