@@ -64,8 +64,14 @@ pub(crate) fn move_homes(jobs: &Jobs, carry: bool, end: Instant) -> Result<(), A
     let may_wait = |it: &JobRecord| it.uses_home_disk() && !it.runs_again() && *will_reboot;
     let may_move = |it: &JobRecord| !it.uses_home_disk() || carry || may_wait(it);
     let (separate, kills_rest) = (Separate::AsLastResort, true);
-    let ways =
-        |it: &JobRecord| Ways { carry, wait: may_wait(it), reset: false, separate, kills_rest };
+    let ways = |it: &JobRecord| Ways {
+        carry,
+        wait: may_wait(it),
+        reset: false,
+        separate,
+        kills_rest,
+        goes_down: true,
+    };
     move_chosen(jobs, may_move, ways, end)
 }
 
@@ -77,7 +83,8 @@ pub(crate) fn move_homes_until_waking(
     end: Instant,
 ) -> Result<(), ApiError> {
     let (carry, separate) = (config::drain_carries(), Separate::AsLastResort);
-    let ways = Ways { carry, wait: true, reset: false, separate, kills_rest: true };
+    let ways =
+        Ways { carry, wait: true, reset: false, separate, kills_rest: true, goes_down: true };
     move_chosen(jobs, is_chosen, |_| ways, end)
 }
 

@@ -44,6 +44,8 @@ pub(super) struct Ways {
     pub(super) separate: Separate,
     /// A job that stays is killed, so it had better wait for a CPU feature elsewhere.
     pub(super) kills_rest: bool,
+    /// See [`LeaveHome::goes_down`].
+    pub(super) goes_down: bool,
 }
 
 /// Whether a job that shares a directory with another one may leave with a copy of its own.
@@ -61,7 +63,7 @@ impl Ways {
         let carry = spec.carry.unwrap_or_else(config::drain_carries);
         let separate = if spec.independent { Separate::Always } else { Separate::Never };
         let (wait, reset) = (spec.allow_wait, spec.reset_connections);
-        Self { carry, wait, reset, separate, kills_rest: spec.force }
+        Self { carry, wait, reset, separate, kills_rest: spec.force, goes_down: false }
     }
 
     /// Keeps a job that shares a directory from leaving with a copy of it.
@@ -88,6 +90,8 @@ impl Ways {
                 takes_files,
                 stays_away: false,
                 reset_connections,
+                is_checked: false,
+                goes_down: self.goes_down,
             })
         };
         ways.into_iter().filter(|(_, is_allowed)| *is_allowed).flat_map(to_each).collect()
@@ -279,6 +283,7 @@ fn choose(jobs: &Jobs, home: &mut Home) {
         match checked {
             Ok(belongings) => {
                 home.belongings = belongings;
+                home.moves[0].is_checked = true;
                 return;
             }
             Err(stays) => give_up_first(&mut home.moves, stays.cause),
@@ -411,7 +416,17 @@ mod tests {
         reset: false,
         separate: Separate::Never,
         kills_rest: false,
+        goes_down: false,
     };
+
+    #[test]
+    fn only_the_moves_of_a_node_that_goes_down_wait_for_memory() {
+        for goes_down in [false, true] {
+            let moves = Ways { goes_down, ..CARRY }.moves(&record(7, 0), &[1, 2]);
+            let flags = Vec::from_iter(moves.iter().map(|it| (it.goes_down, it.is_checked)));
+            assert_eq!(flags, [(goes_down, false); 2]);
+        }
+    }
 
     #[test]
     fn a_job_that_shares_a_directory_takes_no_copy_unless_it_would_be_killed() {

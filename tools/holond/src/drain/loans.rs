@@ -89,6 +89,7 @@ mod tests {
             reset: false,
             separate: Separate::Never,
             kills_rest: false,
+            goes_down: false,
         };
         assert!(homes::plan(&jobs, &[], &[], |_| ways).is_empty());
         assert!(wait(cluster, end, &Impatient).is_err());

@@ -12,9 +12,10 @@ use crate::job_files::{disk_node, kernel_state, libraries, software};
 use crate::transfer::check::{add_plan, of_job, of_processes};
 use crate::transfer::{ports, terminal};
 
-/// Makes all checks.
+/// Makes all checks. The surveys of the job's kernel state and system files only spare it a move
+/// that cannot succeed, because the copy repeats them. They are left out if the move `is_checked`.
 pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked> {
-    let LeaveHome { job, to, requester, takes_files, stays_away, reset_connections } = *how;
+    let LeaveHome { job, requester, takes_files, stays_away, reset_connections, .. } = *how;
     let _checks = checks::pause(&it.jobs, job);
     let mut candidate = of_job(&it.transfers, job, takes_files)?;
     candidate.record.reset_connections |= reset_connections;
@@ -27,15 +28,15 @@ pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked>
     }
     of_processes(&it.transfers, &candidate, requester)?;
     of_cpu(it, &candidate.record, how)?;
-    if candidate.record.copies_files() {
+    if candidate.record.copies_files() && !how.is_checked {
         kernel_state::transfer::check(&candidate)?;
     }
     add_plan(&it.transfers, &mut candidate)?;
     candidate.remote_sockets = ports::used_elsewhere(&it.transfers, job);
-    match of_target(it, &candidate, to) {
+    match of_target(it, &candidate, how) {
         // If the target lacks such a mount, a stub can take its place.
         Err(_) if candidate.record.files == Location::Leaving && candidate.drop_unused_nfs()? => {
-            of_target(it, &candidate, to)?;
+            of_target(it, &candidate, how)?;
         }
         result => result?,
     }
@@ -60,7 +61,8 @@ fn of_cpu(it: &HomeMoves, job: &JobRecord, how: &LeaveHome) -> Result<(), Blocke
     Ok(())
 }
 
-fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
+fn of_target(it: &HomeMoves, job: &Candidate, how: &LeaveHome) -> Result<(), Blocked> {
+    let to = how.to;
     let name = it.node.config.name(to);
     let (cordon, refuses_guests) = {
         let state = it.cluster.state();
@@ -80,7 +82,7 @@ fn of_target(it: &HomeMoves, job: &Candidate, to: u32) -> Result<(), Blocked> {
     problem.map_or(Ok(()), |why| Err(Blocked::new(Cause::Target, why)))?;
     let (record, nfs) = (job.record.clone(), job.nfs.clone());
     terminal::inner::check_nodes(&it.transfers, job, |slot| slot == to)?;
-    let files = libraries::required(&it.files, job)?;
+    let files = if how.is_checked { Vec::new() } else { libraries::required(&it.files, job)? };
     it.files.ask_target(to, &OfferHome { record, nfs, files, ports: ports::of_job(job)? }, &[])?;
     if job.record.files != Location::Portable {
         disk_node::check(&it.files, job, to)?;

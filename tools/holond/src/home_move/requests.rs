@@ -37,12 +37,25 @@ pub(crate) struct LeaveHome {
     /// See [`JobRecord::stays_away`].
     pub(crate) stays_away: bool,
     pub(crate) reset_connections: bool,
+    /// Whether this move has passed a [`CheckLeave`].
+    pub(crate) is_checked: bool,
+    /// Whether this node shuts down or sleeps at a deadline, even if it still has the job's memory.
+    pub(crate) goes_down: bool,
 }
 request!(LeaveHome => Result<JobMoved, Blocked>);
 
 impl From<MoveHome> for LeaveHome {
     fn from(MoveHome { job, to, requester, reset_connections }: MoveHome) -> Self {
-        Self { job, to, requester, takes_files: true, stays_away: true, reset_connections }
+        Self {
+            job,
+            to,
+            requester,
+            takes_files: true,
+            stays_away: true,
+            reset_connections,
+            is_checked: false,
+            goes_down: false,
+        }
     }
 }
 

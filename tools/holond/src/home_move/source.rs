@@ -50,7 +50,7 @@ pub(crate) fn relocate(it: &HomeMoves, how: &MoveHome) -> Result<JobMoved, Block
 /// behind are saved. One save can then serve many jobs. [`settle::tick`] or [`confirm`] ends the
 /// move, whichever comes first.
 pub(crate) fn leave(it: &HomeMoves, how: &LeaveHome) -> Result<JobMoved, Blocked> {
-    let LeaveHome { job, to, requester, .. } = *how;
+    let LeaveHome { job, to, requester, goes_down, .. } = *how;
     let began = Instant::now();
     if it.cluster.job(job).is_some_and(|record| record.moving_to.is_some()) {
         return Err(Blocked::new(Cause::Job, "its home is already moving"));
@@ -67,7 +67,7 @@ pub(crate) fn leave(it: &HomeMoves, how: &LeaveHome) -> Result<JobMoved, Blocked
         let candidate = crate::home_move::check::all(it, how)?;
         // A cancelled drain may have left this from an earlier move.
         it.departed.lock().remove(&job);
-        let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester };
+        let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester, goes_down };
         let result = attempt.run(work);
         let _work = it.pacing.work(Duration::ZERO);
         attempts += 1;
@@ -137,13 +137,14 @@ struct Attempt<'a> {
     job: &'a Candidate,
     to: u32,
     requester: u32,
+    goes_down: bool,
 }
 
 impl Attempt<'_> {
     /// Returns the downtime in microseconds and the bytes that were copied. Whatever the result,
     /// the move has to be settled afterwards.
     fn run(&self, work: Option<RwLockReadGuard<'_, ()>>) -> Result<(u64, u64), Blocked> {
-        let Self { it, turn, job, to, requester } = *self;
+        let Self { it, turn, job, to, requester, .. } = *self;
         let (number, name) = (job.record.job, it.node.config.name(to));
         let record = self.announce()?;
         turn.report("bringing its processes home");
@@ -230,7 +231,10 @@ impl Attempt<'_> {
 
     fn wait_for_quiet(&self, copied_len: u64) -> Option<Quiet<'_>> {
         let step = if copied_len > PATIENT_LEN_MAX { Duration::ZERO } else { STEP_TIME };
-        self.it.pacing.quiet(self.it.node.time(step))
+        // A job whose memory is still here at the deadline is lost. Had it stayed, it would have
+        // slept with this node, or been terminated in an orderly way.
+        let is_behind = || self.goes_down && self.job.device.counts().is_ok_and(|it| it.spaces > 0);
+        self.it.pacing.quiet(self.it.node.time(step), is_behind)
     }
 
     /// Records that the home is moving, and keeps the job's processes from leaving this node.
