@@ -9,9 +9,10 @@
 //! BLANK BLANK BLANK …]          the room for further lines
 //! ```
 //!
-//! Release 0.2.0 reads the array and keeps the newest record of each job, so it can start on this
-//! file at any time. That is why all framing consists of white space. Compact JSON contains no tab,
-//! carriage return or newline, so a record cannot imitate it.
+//! Release 0.2.0 reads the array and keeps the newest record of each job. That is why all framing
+//! consists of white space. Compact JSON contains no tab, carriage return or newline, so a record
+//! cannot imitate it. That release takes a partly written line for damage, but the first write
+//! after a start replaces the file.
 //!
 //! A disk writes each sector entirely or not at all, in any order. An unfinished write is therefore
 //! the last line, and has a sector that is still blank. Any other invalid line is damage.
@@ -155,7 +156,11 @@ fn is_unfinished(tail: &[u8]) -> bool {
     let (front, rest) = tail.split_at(missing * SECTOR_LEN);
     let is_cut_short =
         || serde_json::from_slice::<Value>(&as_array(front, b"")).is_err_and(|it| it.is_eof());
+    // A whole line after the gap shows that the disk has lost the end of the previous one.
+    let line = rest.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
+    let gap_end = line.chunks(SECTOR_LEN).rposition(is_blank).map_or(0, |it| (it + 1) * SECTOR_LEN);
     !front.iter().any(|byte| matches!(byte, b'\t' | b'\n'))
+        && line.get(gap_end..).and_then(records_in).is_none()
         && rest.iter().filter(|byte| **byte == b'\n').count() <= 1
         && is_cut_short()
 }
@@ -214,6 +219,18 @@ mod tests {
                     }
                 }
                 assert_eq!(summary(&torn), (4, 0, false), "{len} bytes, sectors {missing:b}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_lost_write_before_the_last_line_is_damage() {
+        for len in [0, 600] {
+            let (text, [start, end, _]) = sample(len);
+            for lost in (start..end).step_by(SECTOR_LEN) {
+                let mut damaged = text.clone();
+                damaged[lost..end].fill(BLANK);
+                assert_eq!(summary(&damaged), (2, 2, true), "{len} bytes, from {lost} on");
             }
         }
     }
