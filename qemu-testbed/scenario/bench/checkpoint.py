@@ -70,14 +70,17 @@ def holon(mb: str) -> Figures:
     log = log_of(job)
     ask(log)
     figures = {"save": timed(f"clusterctl checkpoint {job} --to ../saved"), "pause": ask(log)}
-    run(f"clusterctl checkpoint {job}")
-    ask(log, signal.SIGUSR2)
-    figures["increment"] = json.loads(run(f"clusterctl checkpoint {job} -o json"))["new_bytes"]
     end_job(job)
     began = time.monotonic()
     job = run("clusterctl restore ../saved")
     figures["restore"] = time.monotonic() - began
     ask(log_of(job))
+    end_job(job)
+    # This is last, or the daemon would delete the stored checkpoint during the restore.
+    job = start_job(mb)
+    run(f"clusterctl checkpoint {job}")
+    ask(log_of(job), signal.SIGUSR2)
+    figures["increment"] = json.loads(run(f"clusterctl checkpoint {job} -o json"))["new_bytes"]
     end_job(job)
     return figures
 
