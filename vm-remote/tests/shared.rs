@@ -9,8 +9,7 @@ use holon_simkit::Rng;
 use netproto::msg::page::{GetFlags, PageData, PageGet, PageName, PageStatus};
 use netproto::{Duration, Instant, Slot, SpaceId};
 use vm_remote::fetch::{PageRequest, Table};
-use vm_remote::run::RunSet;
-use vm_remote::shared::{Answer, PageCache, SentPages, SourcePage, SWEEP_STEPS};
+use vm_remote::shared::{Answer, NamedPages, PageCache, SentPages, SourcePage, SWEEP_STEPS};
 
 const PAGES: u16 = 32;
 const WORKERS: usize = 5;
@@ -43,7 +42,7 @@ struct World {
     /// For each worker on the source, the frames of its pages.
     workers: Vec<Vec<usize>>,
     /// For each address space, its worker and its named pages.
-    spaces: BTreeMap<SpaceId, (usize, RunSet)>,
+    spaces: BTreeMap<SpaceId, (usize, NamedPages)>,
     next_space: u64,
     sent: SentPages,
     cache: PageCache<u64>,
@@ -97,7 +96,7 @@ impl World {
             let page = SourcePage { target: PEER, name, frame: frame as u64, is_shared };
             let named = &mut self.spaces.get_mut(&get.space).expect("open").1;
             if self.bug == Some(Bug::NamesAgain) {
-                *named = RunSet::new();
+                *named = NamedPages::new();
             }
             let digest = if self.bug == Some(Bug::NoDigest) { 0 } else { content };
             let answer = if self.sent.is_candidate(&page, self.now) {
@@ -171,7 +170,7 @@ impl World {
     fn open(&mut self, worker: usize) -> SpaceId {
         self.next_space += u64::from(self.bug != Some(Bug::ReusesSpace));
         let space = SpaceId(self.next_space * 8 + worker as u64);
-        self.spaces.insert(space, (worker, RunSet::new()));
+        self.spaces.insert(space, (worker, NamedPages::new()));
         space
     }
 
@@ -287,7 +286,7 @@ fn a_reference_follows_the_stream_until_its_first_timeout() {
     let name = |space| PageName { space: SpaceId(space), index: 3 };
     let mut answer = |space, flags| {
         let page = SourcePage { target: PEER, name: name(space), frame: 9, is_shared: true };
-        sent.answer(&page, 7, flags, &mut RunSet::new(), Instant::ZERO)
+        sent.answer(&page, 7, flags, &mut NamedPages::new(), Instant::ZERO)
     };
     let cached = |follows_stream| Answer::Cached { name: name(1), follows_stream };
     assert_eq!(answer(1, GetFlags::STREAM), Answer::Shared);

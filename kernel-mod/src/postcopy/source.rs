@@ -26,7 +26,7 @@ use kapi::{
 use netproto::{Slot, SpaceId};
 use sched_migrate::table::Table;
 use vm_remote::{
-    run::RunSet,
+    shared::NamedPages,
     source::{Phase, Release, Source, Verdict},
 };
 
@@ -48,7 +48,7 @@ pub(super) struct SourceSpace {
     /// Whether the target's release can keep shared pages.
     pub(super) target_has_cache: bool,
     /// The pages that have been sent as `Shared`.
-    pub(super) named: Mutex<RunSet>,
+    pub(super) named: Mutex<NamedPages>,
     _hold: ModuleRef,
 }
 
@@ -119,7 +119,7 @@ impl Sources {
             on_release: Mutex::new(lock_class!(c"holon-release"), Some(on_release))?,
             served: AtomicU64::new(0),
             target_has_cache: version.is_some_and(|version| version >= CLUSTER_VERSION),
-            named: Mutex::new(lock_class!(c"holon-named"), RunSet::new())?,
+            named: Mutex::new(lock_class!(c"holon-named"), NamedPages::new())?,
             _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         };
         let id = self.next.fetch_add(1, Ordering::Relaxed);

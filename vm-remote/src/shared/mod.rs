@@ -16,9 +16,11 @@
 //!   A target that does not have a name repeats its request with `DATA_REQUIRED`.
 
 mod cache;
+mod named;
 mod recent;
 mod sent;
 
 pub use cache::PageCache;
+pub use named::NamedPages;
 pub use recent::{ENTRIES_MAX, SWEEP_STEPS};
 pub use sent::{Answer, SentPages, SourcePage};

@@ -5,8 +5,10 @@ use netproto::{
     Duration, Instant, Slot,
 };
 
-use super::recent::{Key, Recent};
-use crate::run::{Run, RunSet};
+use super::{
+    named::NamedPages,
+    recent::{Key, Recent},
+};
 
 /// For this long, a reply to the stream is assumed to be still on its way.
 const IN_FLIGHT_TIME: Duration = Duration::from_ms(1_000);
@@ -85,7 +87,7 @@ impl SentPages {
         page: &SourcePage,
         digest: u64,
         flags: GetFlags,
-        named: &mut RunSet,
+        named: &mut NamedPages,
         now: Instant,
     ) -> Answer {
         let is_fault = flags.contains(GetFlags::FAULT);
@@ -105,9 +107,7 @@ impl SentPages {
                 return Answer::Shared;
             }
         }
-        let is_new_name = page.is_shared
-            && !named.contains(page.name.index)
-            && Run::new(page.name.index, 1).is_some_and(|run| named.insert(run).is_ok());
+        let is_new_name = page.is_shared && named.insert(page.name.index).is_some();
         let sent = Sent { name: page.name, digest, streamed };
         if is_new_name && self.0.insert(page.key(), sent, now).is_some() {
             Answer::Shared
