@@ -9,9 +9,18 @@ const WORKERS: usize = 5;
 const MIB: u64 = 24;
 const PAGES: u64 = MIB << 8;
 const KEEP_MS: &str = "/proc/sys/holon/postcopy/shared_keep_ms";
+const SCAN_SLEEP_MS: &str = "/sys/kernel/mm/transparent_hugepage/khugepaged/scan_sleep_millisecs";
 
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
-    let cluster = &*cluster;
+    // khugepaged would move the last worker's pages to new frames, which are sent again.
+    let sleep_ms =
+        cluster.sh(1, &format!("cat {SCAN_SLEEP_MS} && echo 3600000 >{SCAN_SLEEP_MS}"))?;
+    let result = cases(cluster);
+    cluster.sh(1, &format!("echo {sleep_ms} >{SCAN_SLEEP_MS}"))?;
+    result
+}
+
+fn cases(cluster: &Cluster) -> Result<()> {
     sends_once(cluster, "as a tree", |pool| {
         pool.migrate(0)?;
         pool.check(1)
