@@ -9,7 +9,9 @@ use holon_simkit::Rng;
 use netproto::msg::page::{GetFlags, PageData, PageGet, PageName, PageStatus};
 use netproto::{Duration, Instant, Slot, SpaceId};
 use vm_remote::fetch::{PageRequest, Table};
-use vm_remote::shared::{Answer, NamedPages, PageCache, SentPages, SourcePage, SWEEP_STEPS};
+use vm_remote::shared::{
+    shrinker_size, Answer, NamedPages, PageCache, SentPages, SourcePage, SWEEP_STEPS,
+};
 
 const PAGES: u16 = 32;
 const WORKERS: usize = 5;
@@ -292,6 +294,14 @@ fn a_reference_follows_the_stream_until_its_first_timeout() {
     assert_eq!(answer(1, GetFlags::STREAM), Answer::Shared);
     assert_eq!(answer(2, GetFlags::FAULT), cached(true));
     assert_eq!(answer(2, GetFlags::FAULT | GetFlags::RETRY), cached(false));
+}
+
+#[test]
+fn the_first_pass_of_reclaim_frees_the_copies_that_make_memory_short() {
+    let first_pass = |cached, available| shrinker_size(cached, available, 16_000) / 2048;
+    assert_eq!(shrinker_size(2_000, 3_000, 16_000), 2_000);
+    assert_eq!([2_500, 1_000, 0].map(|it| first_pass(2_000, it)), [500, 2_000, 2_000]);
+    assert_eq!(first_pass(0, 0), 0);
 }
 
 #[test]

@@ -21,7 +21,7 @@ use netproto::{
     msg::page::{GetFlags, PageData, PageName},
     Duration, Slot,
 };
-use vm_remote::shared::{Answer, PageCache, SentPages, SourcePage, SWEEP_STEPS};
+use vm_remote::shared::{shrinker_size, Answer, PageCache, SentPages, SourcePage, SWEEP_STEPS};
 
 use super::{fetch::to_core_duration, source::SourceSpace, stats, sysctls, Postcopy};
 use crate::net::{now, page_checksum};
@@ -187,7 +187,12 @@ impl SharedPages {
 /// The cache does not track NUMA nodes, so pressure on any of them shrinks it.
 impl Reclaim for SharedPages {
     fn count(&self, _node: u32) -> u64 {
-        stats::SHARED_CACHED.get()
+        let cached = stats::SHARED_CACHED.get();
+        if cached == 0 {
+            return 0;
+        }
+        let Memory { available, total, .. } = Memory::now();
+        shrinker_size(cached, available / PAGE_LEN as u64, total / PAGE_LEN as u64)
     }
 
     fn scan(&self, _node: u32, pages: u64) -> Option<u64> {

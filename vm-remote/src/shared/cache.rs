@@ -4,6 +4,22 @@ use netproto::{msg::page::PageName, Duration, Instant, Slot};
 
 use super::recent::Recent;
 
+/// Memory is short if less than this fraction of it is available apart from the cache.
+const RESERVE_DIVISOR: u64 = 16;
+
+/// At its initial priority, reclaim scans a shrinker's size divided by this.
+const INITIAL_SCAN_DIVISOR: u64 = 2048;
+
+/// The size that the shrinker reports for `cached` pages, which are among the `available` ones.
+///
+/// The cache normally shrinks in proportion, like the page cache. Remote swap would meanwhile evict
+/// the memory of jobs, so the part that makes memory short is weighted to go in the first pass.
+#[must_use]
+pub fn shrinker_size(cached: u64, available: u64, total: u64) -> u64 {
+    let excess = cached.saturating_add(total / RESERVE_DIVISOR).saturating_sub(available);
+    cached.saturating_add(excess.min(cached).saturating_mul(INITIAL_SCAN_DIVISOR))
+}
+
 /// The pages that sources have sent as `Shared`. `P` owns the data of one.
 #[derive(Debug)]
 pub struct PageCache<P>(Recent<P>);

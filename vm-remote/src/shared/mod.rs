@@ -20,7 +20,7 @@ mod named;
 mod recent;
 mod sent;
 
-pub use cache::PageCache;
+pub use cache::{shrinker_size, PageCache};
 pub use named::NamedPages;
 pub use recent::{ENTRIES_MAX, SWEEP_STEPS};
 pub use sent::{Answer, SentPages, SourcePage};

@@ -82,7 +82,7 @@ u64 kpi_page_digest(const u8 *data, u64 key0, u64 key1)
 
 struct page *kpi_cache_page_alloc(void)
 {
-	struct page *page = alloc_page(GFP_NOWAIT | __GFP_NOMEMALLOC);
+	struct page *page = alloc_page(GFP_NOWAIT | __GFP_NOMEMALLOC | __GFP_RECLAIMABLE);
 
 	if (page)
 		mod_node_page_state(page_pgdat(page), NR_KERNEL_MISC_RECLAIMABLE, 1);
