@@ -152,6 +152,11 @@ impl Balance {
     fn run(self: &Arc<Self>) {
         let mut state = self.lock();
         loop {
+            let revisit = state.balancer.revisit(self.now());
+            if revisit.is_some() {
+                self.act(&mut state);
+            }
+            let revisit = revisit.map_or(Duration::MAX, |it| Duration::from_nanos(it.as_ns()));
             let wanted = state.balancer.next_sample();
             let wanted = wanted.map(|at| self.started + Duration::from_nanos(at.as_ns()));
             let due = wanted.into_iter().chain(state.watching.map(|at| at + WATCH_TIME)).min();
@@ -165,7 +170,7 @@ impl Balance {
                     MutexGuard::unlocked(&mut state, || std::thread::sleep(pause));
                 }
                 Some(left) => {
-                    self.changed.wait_for(&mut state, left);
+                    self.changed.wait_for(&mut state, left.min(revisit));
                 }
             }
         }

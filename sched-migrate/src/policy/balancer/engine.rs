@@ -7,7 +7,7 @@ use netproto::time::{Duration, Instant};
 
 use super::arrivals::Arrivals;
 use super::cost::Cost;
-use super::fixed::{scale, sum};
+use super::fixed::{rounded_up, scale, sum};
 use super::load::Load;
 use super::peers::{Peers, REPLY_TIMEOUT};
 use super::plan::{Departure, Stage, THRASHING};
@@ -16,7 +16,7 @@ use super::rating::rate;
 use super::units::{self, Unit};
 use super::window::Window;
 use super::{Action, Capacity, Decision, History, NodeId, NodeSample, Outcome, ProcessId};
-use super::{Claim, ProcessSample, Reply, Request, Status, Stay};
+use super::{Claim, ProcessSample, Reply, Request, Status, Stay, Verdict};
 use crate::policy::speed::EQUAL;
 
 /// The sampling interval under pressure.
@@ -25,6 +25,8 @@ pub(super) const FAST: Duration = Duration::from_ms(250);
 pub(super) const SLOW: Duration = Duration::from_ms(1000);
 /// Rates over a shorter interval would be mostly noise.
 const INTERVAL_MIN: Duration = Duration::from_ms(50);
+/// How often young units are rated again while many others leave.
+const REVISIT: Duration = Duration::from_ms(20);
 /// How long a node keeps sampling after a request.
 const LINGER: Duration = Duration::from_ms(2000);
 /// The time for a unit's memory to be freed after it has left.
@@ -91,6 +93,9 @@ pub struct Balancer {
     pub(super) sought: u64,
     /// Until when units wait for the answers of the peers that were probed for a grown window.
     pub(super) search_ends: Instant,
+    pub(super) planned: Instant,
+    /// The CPU time that a busy thread has had since the last sample, while the window was grown.
+    pub(super) unsampled: Duration,
     pub(super) next_probe: Instant,
     pub(super) probe_pause: Duration,
     pub(super) memory_settled: Instant,
@@ -121,6 +126,8 @@ impl Balancer {
             window: Window::default(),
             sought: 0,
             search_ends: Instant::ZERO,
+            planned: Instant::ZERO,
+            unsampled: Duration::ZERO,
             next_probe: Instant::ZERO,
             probe_pause: Duration::ZERO,
             memory_settled: Instant::ZERO,
@@ -173,6 +180,7 @@ impl Balancer {
             return;
         }
         self.sampled = Some(now);
+        (self.planned, self.unsampled) = (now, Duration::ZERO);
         self.cost.fade(elapsed);
         self.load.set_node(*node, elapsed);
         let mut known = core::mem::take(&mut self.processes);
@@ -184,7 +192,9 @@ impl Balancer {
             let process = process.unwrap_or_else(|| Process::new(now, *sample));
             self.processes.insert(sample.id, process);
         }
-        self.load.set_processes(self.processes.values(), elapsed);
+        let moving = self.departures.iter().filter(|it| it.stage == Stage::Moving);
+        let frozen = sum(moving.map(|it| rounded_up(it.demand)));
+        self.load.set_processes(self.processes.values(), frozen, elapsed);
         let waits = |it: &&Process| it.rates.is_some_and(|rates| rates.swap_wait >= THRASHING);
         self.missed = sum(self.processes.values().filter(waits).map(|it| it.sample.swapped));
         if self.departures.is_empty() {
@@ -203,7 +213,7 @@ impl Balancer {
     }
 
     fn regroup(&mut self, now: Instant) {
-        self.units = units::build(now, self.config.node, &self.processes, self.load.is_saturated);
+        self.units = units::build(now, self.config.node, &self.processes, &self.load);
         for departure in &mut self.departures {
             let unit = self.units.iter().find(|unit| unit.id == departure.order.unit);
             departure.members = unit.map_or(0..0, |unit| unit.members.clone());
@@ -227,6 +237,20 @@ impl Balancer {
             let is_searching = self.probe_pause > Duration::ZERO;
             (has_guests || is_searching || sampled < self.awake_until).then(|| sampled.after(SLOW))
         }
+    }
+
+    /// While many units leave, this rates the young ones again between the samples, because they
+    /// then age quickly. The driver calls it after each input, and when the returned time is over.
+    pub fn revisit(&mut self, now: Instant) -> Option<Duration> {
+        let is_young = |it: &Decision| it.verdict == Verdict::Stays(Stay::Young);
+        let is_needed = self.window.has_grown() && self.decisions.values().any(is_young);
+        if !is_needed || self.needs_sample(now) {
+            return None;
+        }
+        if now.since(self.planned) >= REVISIT {
+            self.plan(now);
+        }
+        Some(REVISIT.minus(now.since(self.planned)))
     }
 
     /// Whether the last sample is too old for [`request`](Self::request) or a status report.
@@ -317,7 +341,7 @@ impl Balancer {
                 if self.window.on_done(duration) {
                     self.search(now);
                 }
-                if self.window.holds_back {
+                if self.window.holds_back || self.window.has_grown() {
                     self.plan(now);
                 }
                 return;

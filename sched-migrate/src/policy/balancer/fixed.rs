@@ -21,6 +21,10 @@ pub(super) fn whole_threads(demand: u64) -> u64 {
     (demand.saturating_add(ONE / 2) / ONE * ONE).max(demand)
 }
 
+pub(super) fn rounded_up(demand: u64) -> u64 {
+    demand.div_ceil(ONE).saturating_mul(ONE)
+}
+
 pub(super) fn difference(a: u64, b: u64) -> i64 {
     let signed = |value| i64::try_from(value).unwrap_or(i64::MAX);
     signed(a) - signed(b)

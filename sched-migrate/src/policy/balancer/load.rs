@@ -7,7 +7,7 @@
 
 use netproto::time::Duration;
 
-use super::fixed::{blend, scale, sum, ONE};
+use super::fixed::{blend, rounded_up, scale, sum, ONE};
 use super::process::Process;
 use super::NodeSample;
 
@@ -16,15 +16,23 @@ const WINDOW: Duration = Duration::from_ms(1500);
 const GAP: Duration = Duration::from_ms(2000);
 /// The share of busy time from which threads are taken to queue for lack of CPUs.
 const SATURATED: u64 = 850;
+/// From this demand for each CPU, a thread waits for its turn for a good part of an interval.
+const LONG_QUEUE: u64 = 8 * ONE;
+/// The most demand that a long queue is taken to hide, relative to the measured one.
+const HIDDEN_MAX: u64 = 2 * ONE;
 
 #[derive(Debug, Default)]
 pub(super) struct Load {
     pub(super) node: Option<NodeSample>,
-    pub(super) is_saturated: bool,
+    is_saturated: bool,
+    /// The demand that the measurements miss, relative to them.
+    hidden: u64,
     /// The demand that the last sample showed.
     current: u64,
     /// The demand of the balanced processes.
     pub(super) measured: u64,
+    /// The same, with that of each process rounded up to whole threads.
+    active: u64,
     /// The demand that would explain how long those processes wait for a CPU.
     experienced: u64,
     /// The busy CPUs in the last interval, unless that was too long.
@@ -47,21 +55,31 @@ impl Load {
         self.is_saturated = is_full(self.busy) || still_queues;
     }
 
+    /// `frozen` is the demand of those that are being moved, and are therefore not runnable.
     pub(super) fn set_processes<'a>(
         &mut self,
-        processes: impl Iterator<Item = &'a Process>,
+        processes: impl Iterator<Item = &'a Process> + Clone,
+        frozen: u64,
         elapsed: Duration,
     ) {
-        let (mut measured, mut running, mut new) = (0, 0, 0);
+        let (cpus, runnable) = self.node.map_or((0, 0), |node| (node.cpus, node.runnable));
+        // Delay is credited only when a thread gets its turn. The first measurements of a long
+        // queue thus miss much of it, while the runnable threads show it at once.
+        let shown = sum(processes.clone().map(|it| it.demand(self.is_saturated)));
+        let missed = scale(sum([runnable, frozen]).saturating_sub(shown), ONE, shown);
+        let is_long = self.is_saturated && shown >= u64::from(cpus) * LONG_QUEUE;
+        self.hidden = if is_long { missed.min(HIDDEN_MAX) } else { 0 };
+
+        let (mut measured, mut active, mut running, mut new) = (0, 0, 0, 0);
         for process in processes {
-            measured = sum([measured, process.demand(self.is_saturated)]);
+            let demand = self.demand_of(process);
+            (measured, active) = (sum([measured, demand]), sum([active, rounded_up(demand)]));
             match process.rates {
                 Some(rates) => running = sum([running, rates.run]),
                 None => new = sum([new, u64::from(process.sample.threads) * ONE]),
             }
         }
-        let (cpus, runnable) = self.node.map_or((0, 0), |node| (node.cpus, node.runnable));
-        self.measured = measured;
+        (self.measured, self.active) = (measured, active);
         self.experienced = scale(u64::from(cpus) * ONE, measured, running).max(measured);
         let Some(busy) = self.busy else {
             (self.current, self.mean_total, self.mean_measured) = (runnable, 0, 0);
@@ -71,6 +89,12 @@ impl Load {
         self.current = runnable.min(total.max(sum([measured, new])));
         self.mean_total = blend(self.mean_total, total, elapsed, WINDOW);
         self.mean_measured = blend(self.mean_measured, measured, elapsed, WINDOW);
+    }
+
+    /// The runnable threads of a process.
+    pub(super) fn demand_of(&self, process: &Process) -> u64 {
+        let shown = process.demand(self.is_saturated);
+        scale(shown, ONE + self.hidden, ONE).min(rounded_up(shown))
     }
 
     fn averaged(&self) -> u64 {
@@ -84,6 +108,11 @@ impl Load {
     /// A low estimate of the demand of the balanced processes, apart from `leaving`.
     pub(super) fn measured_without(&self, leaving: u64) -> u64 {
         self.measured.saturating_sub(leaving).min(self.current)
+    }
+
+    /// A high estimate of the same.
+    pub(super) fn active_without(&self, leaving: u64) -> u64 {
+        self.active.saturating_sub(leaving)
     }
 
     /// `unmeasured` is the demand that recent arrivals have reserved but not shown yet.
@@ -112,7 +141,7 @@ mod tests {
             let node =
                 NodeSample { cpus, busy, runnable, available, speed, takes_guests, compatibility };
             load.set_node(node, interval);
-            load.set_processes(core::iter::empty(), interval);
+            load.set_processes(core::iter::empty(), 0, interval);
         }
         load.high(0)
     }

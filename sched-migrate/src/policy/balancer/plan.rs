@@ -8,7 +8,7 @@ use core::ops::Range;
 use netproto::time::{Duration, Instant};
 
 use super::engine::{Balancer, FAST, SLOW};
-use super::fixed::{scale, sum, whole_threads, ONE};
+use super::fixed::{rounded_up, scale, sum, whole_threads, ONE};
 use super::peers::is_in;
 use super::rating::{burden, rate, stretch, Rating, FILE_BOUND, RISK, SLACK};
 use super::units::Unit;
@@ -64,6 +64,7 @@ impl Balancer {
     /// Rates all units, and reserves room for those that should leave.
     pub(super) fn plan(&mut self, now: Instant) {
         self.peers.expire(now);
+        self.age_units(now);
         let units = core::mem::take(&mut self.units);
         // Small subtrees go first so that a job spreads, and old ones because they last longest.
         let mut order: Vec<&Unit> = units.iter().filter(|unit| unit.is_separable()).collect();
@@ -196,20 +197,35 @@ impl Balancer {
             && self.peers.free_for(now, claim.home) < self.config.warm_up().times(5)
     }
 
-    /// Describes a unit and what its departure would save here.
-    fn claim(&self, now: Instant, unit: &Unit) -> Claim {
-        let here = self.capacity();
-        let leaving = sum(self.departures.iter().map(|it| whole_threads(it.demand)));
+    /// A low estimate of the demand without the departures.
+    fn staying(&self, now: Instant) -> u64 {
         // The threads that send a large unit's memory after it are no lasting load.
         let is_settled = now >= self.memory_settled;
         let demand = self.load.low().min(if is_settled { u64::MAX } else { self.load.measured });
-        let mut staying = demand.saturating_sub(leaving);
-        if self.window.limit() > DEPARTURES_MIN {
-            // Frozen units are not runnable, so with many of them that difference is far too low.
-            let departing = sum(self.departures.iter().map(|it| it.demand));
-            staying = staying.max(self.load.measured_without(departing));
+        let leaving = self.departures.iter().map(|it| it.demand);
+        let staying = demand.saturating_sub(sum(leaving.clone().map(whole_threads)));
+        // Frozen units are not runnable, so with many of them that difference is far too low.
+        let measured = self.load.measured_without(sum(leaving));
+        staying.max(if self.window.has_grown() { measured } else { 0 })
+    }
+
+    /// While many units leave, the others get ever more CPU time, and their ages can double between
+    /// two samples. This counts their share since the last plan.
+    fn age_units(&mut self, now: Instant) {
+        let elapsed = now.since(core::mem::replace(&mut self.planned, now));
+        if self.window.has_grown() {
+            let leaving = sum(self.departures.iter().map(|it| rounded_up(it.demand)));
+            let rivals = self.load.active_without(leaving).max(self.staying(now));
+            let cpus = u64::from(self.capacity().cpus) * ONE;
+            let share = Duration::from_ns(scale(elapsed.as_ns(), cpus, rivals.max(cpus)));
+            self.unsampled = self.unsampled.plus(share).min(FAST);
         }
-        let others = staying.saturating_sub(unit.demand);
+    }
+
+    /// Describes a unit and what its departure would save here.
+    fn claim(&self, now: Instant, unit: &Unit) -> Claim {
+        let (here, is_settled) = (self.capacity(), now >= self.memory_settled);
+        let others = self.staying(now).saturating_sub(unit.demand);
         let stretch = stretch(sum([others, unit.demand]), here.cpus);
         let relief = burden(others, unit.demand, here.cpus);
         let queueing = sum([relief, scale(unit.weight, stretch - ONE, ONE)]);
@@ -231,7 +247,9 @@ impl Balancer {
         let file_wait = if warms_up { 0 } else { unit.file_wait(self.config.round_trip, is_new) };
         let is_file_bound = has_waited && file_wait >= FILE_BOUND;
         let (home_wait, risk) = if unit.is_guest { (file_wait, RISK) } else { (0, 0) };
-        let measured = History { file_wait, io_rate: unit.io_rate(), ..unit.history };
+        let unsampled_ms = scale(self.unsampled.as_ms(), unit.demand.min(ONE), ONE);
+        let history = History { age_ms: sum([unit.history.age_ms, unsampled_ms]), ..unit.history };
+        let measured = History { file_wait, io_rate: unit.io_rate(), ..history };
         let cause = if thrashes { Cause::Memory } else { Cause::Cpu };
         // A guest that mostly sleeps gains nothing but safety, and returns when its home is free.
         let sleeps = unit.is_guest && unit.weight < ONE / 3;
@@ -252,7 +270,7 @@ impl Balancer {
             cost_ms: cost.as_ms(),
             speed: if sleeps { 0 } else { here.speed },
             compatibility: here.compatibility,
-            history: if unit.is_guest { measured } else { unit.history },
+            history: if unit.is_guest { measured } else { history },
         }
     }
 

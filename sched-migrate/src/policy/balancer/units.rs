@@ -7,6 +7,7 @@ use core::ops::Range;
 use netproto::time::{Duration, Instant};
 
 use super::fixed::{scale, sum, ONE};
+use super::load::Load;
 use super::process::Process;
 use super::{History, NodeId, ProcessId, Stay};
 
@@ -62,7 +63,7 @@ pub(super) fn build(
     now: Instant,
     node: NodeId,
     processes: &BTreeMap<ProcessId, Process>,
-    is_saturated: bool,
+    load: &Load,
 ) -> Vec<Unit> {
     let mut children: BTreeMap<ProcessId, Vec<&Process>> = BTreeMap::new();
     let mut stack = Vec::new();
@@ -77,7 +78,7 @@ pub(super) fn build(
     let mut units: Vec<Unit> = Vec::with_capacity(processes.len());
     while let Some((process, parent)) = stack.pop() {
         let position = units.len();
-        let mut unit = Unit::new(now, node, process, position, is_saturated);
+        let mut unit = Unit::new(now, node, process, position, load.demand_of(process));
         if let Some(above) = parent.and_then(|at: usize| units.get(at)) {
             (unit.parent, unit.root) = (parent, above.root);
             unit.is_pinned |= above.is_pinned;
@@ -98,11 +99,10 @@ pub(super) fn build(
 }
 
 impl Unit {
-    fn new(now: Instant, node: NodeId, process: &Process, at: usize, is_saturated: bool) -> Self {
+    fn new(now: Instant, node: NodeId, process: &Process, at: usize, demand: u64) -> Self {
         let (sample, rates) = (&process.sample, process.rates.unwrap_or_default());
         let is_guest = sample.home != node;
         let home_wait = if is_guest { rates.home_wait } else { 0 };
-        let demand = process.demand(is_saturated);
         let threads = u64::from(sample.threads.max(1)) * ONE;
         let weight = sum([demand, rates.swap_wait, home_wait]).min(threads);
         let setback = process.setback.filter(|it| now < it.until);

@@ -10,8 +10,8 @@ use netproto::time::Duration;
 pub(super) const DEPARTURES_MIN: usize = 4;
 /// The module sends this many freeze images in parallel.
 const DEPARTURES_MAX: usize = 64;
-/// The places that a quick move adds, so that each round of moves quadruples the limit.
-pub(super) const GROWTH: usize = 3;
+/// The places that a quick move adds, so that one round of quick moves reaches the maximum.
+pub(super) const GROWTH: usize = 15;
 /// A move is slow if it takes this many times as long as the quickest one.
 const SLOW_FACTOR: u64 = 3;
 
@@ -27,6 +27,10 @@ pub(super) struct Window {
 impl Window {
     pub(super) fn limit(&self) -> usize {
         DEPARTURES_MIN + self.extra
+    }
+
+    pub(super) fn has_grown(&self) -> bool {
+        self.extra > 0
     }
 
     /// Takes the duration of a successful move, and returns whether more units should follow.
@@ -63,7 +67,7 @@ mod tests {
             window.limit()
         };
         assert_eq!(limit_after(false, 9, 100), 4);
-        assert_eq!(limit_after(true, 4, 300), 16);
+        assert_eq!(limit_after(true, 2, 300), 34);
         assert_eq!(limit_after(true, 99, 100), 64);
         assert_eq!(limit_after(true, 1, 301), 32);
         assert_eq!(limit_after(true, 9, 301), 4);

@@ -83,11 +83,16 @@ fn sixty_three_of_sixty_four_tasks_leave_within_eight_samples() {
 }
 
 #[test]
-fn new_tasks_spread_as_soon_as_they_are_old_enough() {
+fn new_tasks_also_leave_within_eight_samples() {
+    let counts = std::cell::RefCell::new(Vec::new());
     with_seeds(Setup::new(64), |cluster| {
         start(cluster, 0, 64, ENDLESS);
-        assert!(samples_to_spread(cluster) <= 12);
+        counts.borrow_mut().push(samples_to_spread(cluster));
     });
+    // The last task must first reach the age that pays for its move, which leaves little slack.
+    let counts = counts.into_inner();
+    let late = counts.iter().filter(|it| **it > 8).count();
+    assert!(late <= counts.len() / 10 && counts.iter().all(|it| *it <= 9), "{counts:?}");
 }
 
 #[test]
@@ -99,6 +104,11 @@ fn a_large_pool_spreads_with_few_detours_despite_slow_and_failing_moves() {
             let moves = cluster.totals.moves.len();
             assert!(cluster.spread().iter().all(|tasks| (1..=3).contains(tasks)));
             assert!(moves <= 64 + 32, "{moves} moves");
+            // Random probes can take long to find the last light node. Nothing else may move.
+            let surplus = cluster.spread().into_iter().filter(|tasks| *tasks == 3).count();
+            cluster.run_for(150.0);
+            let late = &cluster.totals.moves[moves..];
+            assert!(late.len() <= surplus, "{late:?}");
         });
     }
 }

@@ -42,6 +42,9 @@ impl Cluster {
             if node.is_up && (is_woken || due.is_some_and(|due| due <= now)) {
                 self.sample(id);
             }
+            if self.is_up(id) && self.nodes[index].balancer.revisit(now).is_some() {
+                self.perform(id);
+            }
             self.force_home(id);
         }
     }
