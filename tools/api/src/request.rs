@@ -227,6 +227,9 @@ pub enum CheckpointRequest {
     RollBack {
         /// The job.
         job: u32,
+        /// Use the checkpoint before, if the last one is unfinished or damaged.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        previous: bool,
     },
     /// Write a checkpoint to the empty file that comes with the frame. The client cancels this by
     /// shutting down the writing side of its socket.

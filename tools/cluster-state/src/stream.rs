@@ -92,9 +92,10 @@ impl<T: Numbered> Notes<T> {
         Some(self.newest()?.saturating_add(is_torn.into()))
     }
 
-    /// Whether the witness is known to have had all of a checkpoint on its disk.
+    /// Whether the witness is known to have had all of a checkpoint on its disk. Even a torn note
+    /// on the next one shows that, because it is begun only after the commit.
     fn has_synced(&self, number: u64) -> bool {
-        self.synced >= number || self.newest() > Some(number)
+        self.synced >= number || self.bound() > Some(number)
     }
 }
 
@@ -114,6 +115,8 @@ pub enum Answer<T> {
 pub struct Choice<T> {
     /// Each may be used only if no node has an intact copy of those before it.
     pub candidates: Vec<T>,
+    /// A candidate below this number is used on the assumption that this one is unfinished.
+    pub bound: u64,
     /// Whether there is no point in asking again if none is intact.
     pub is_final: bool,
 }
@@ -122,7 +125,7 @@ pub struct Choice<T> {
 ///
 /// A checkpoint that a power cut has torn looks like one that was acknowledged and then damaged. It
 /// counts as unfinished only if both witnesses have it in that state, and neither knows that its
-/// sync has completed. If one of them is gone for good, only a restore `by_hand` assumes so.
+/// sync has completed. If one of them is gone for good, only the user can assume so, `by_hand`.
 pub fn choose<T: Numbered>(recorded: &T, answers: &[Answer<T>; 2], by_hand: bool) -> Choice<T> {
     let notes = answers.iter().filter_map(|answer| match answer {
         Answer::Sealed(notes) => notes.bound().map(|_| notes),
@@ -131,7 +134,7 @@ pub fn choose<T: Numbered>(recorded: &T, answers: &[Answer<T>; 2], by_hand: bool
     let notes: Vec<_> = notes.collect();
     let is_final = !answers.iter().any(|it| matches!(it, Answer::Silent));
     let Some(bound) = notes.iter().filter_map(|it| it.bound()).min() else {
-        return Choice { candidates: Vec::new(), is_final };
+        return Choice { candidates: Vec::new(), bound: recorded.number(), is_final };
     };
     let bound = bound.max(recorded.number());
     let may_be_unfinished = bound > recorded.number()
@@ -143,5 +146,5 @@ pub fn choose<T: Numbered>(recorded: &T, answers: &[Answer<T>; 2], by_hand: bool
     // Both witnesses have the one at the bound, so it comes before a newer one.
     candidates.sort_by_key(|it| (it.number() < bound, it.number()));
     candidates.dedup_by_key(|it| it.number());
-    Choice { candidates, is_final }
+    Choice { candidates, bound, is_final }
 }

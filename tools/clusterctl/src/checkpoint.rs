@@ -46,12 +46,14 @@ pub(crate) fn restore(args: &Args, it: &RestoreArgs) -> Result<(), ApiError> {
         ))),
         Some(Ok(_)) if it.options.is_some() => Err(usage("the options apply only to a file")),
         Some(Ok(job)) => {
-            stored(args, CheckpointRequest::RollBack { job }, &format!("job {job} continues from"))
+            let request = CheckpointRequest::RollBack { job, previous: it.previous };
+            stored(args, request, &format!("job {job} continues from"))
         }
         Some(Err(error)) if error.code != Code::NotFound => Err(error),
         Some(Err(_)) if !it.source.exists() => {
             Err(usage("no file and no job has this name").with_code(Code::NotFound))
         }
+        _ if it.previous => Err(usage("--previous applies only to a job")),
         _ => import(args, &it.source, it.options.clone().unwrap_or_default()),
     }
 }

@@ -27,6 +27,9 @@ pub struct RestoreArgs {
     /// A file from `checkpoint --to`, or a job's number or name
     #[arg(value_name = "FILE|JOB")]
     pub source: PathBuf,
+    /// Pass over a tandem job's last checkpoint if it may be unfinished; can undo released output
+    #[arg(long)]
+    pub previous: bool,
     /// The options that apply to a file.
     #[command(flatten)]
     pub options: Option<RestoreOptions>,

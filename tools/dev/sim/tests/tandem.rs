@@ -6,6 +6,12 @@ use std::collections::BTreeSet;
 const SEEDS: u64 = 12_000;
 /// A failed claim has a checkpoint with the number of one that a rival run has since released.
 const RIVAL_NUMBER: u64 = 44_068;
+/// The torn note on the next checkpoint is the only sign that a damaged one was committed.
+const TORN_SUCCESSOR: u64 = 4096;
+
+fn seeds() -> impl Iterator<Item = u64> {
+    [RIVAL_NUMBER, TORN_SUCCESSOR].into_iter().chain(0..SEEDS)
+}
 
 #[test]
 fn a_batch_of_seeds_keeps_the_promises() {
@@ -19,8 +25,7 @@ fn a_batch_of_seeds_keeps_the_promises() {
         "stream broken",
         "unfinished checkpoint passed over",
     ];
-    let seeds = (0..SEEDS).chain([RIVAL_NUMBER]);
-    assert_eq!(seeds.flat_map(seen).collect::<BTreeSet<_>>(), rare.into());
+    assert_eq!(seeds().flat_map(seen).collect::<BTreeSet<_>>(), rare.into());
 }
 
 #[test]
@@ -34,13 +39,15 @@ fn each_planted_bug_is_found() {
         (Bug::NoWaitForHome, Broken::RolledBack),
         (Bug::StreamBeforeLog, Broken::RolledBack),
         (Bug::DamagedAsUnfinished, Broken::RolledBack),
+        (Bug::SyncIgnored, Broken::RolledBack),
+        (Bug::RivalNumber, Broken::RolledBack),
         (Bug::OverlookedStream, Broken::RolledBack),
         (Bug::StaleClose, Broken::RolledBack),
         (Bug::OlderNodeIgnored, Broken::RolledBack),
     ];
     bugs.retain(|(bug, broken)| {
         let finds = |seed| run(seed, Some(*bug)) == Err(*broken) && run(seed, None).is_ok();
-        !(0..SEEDS).any(finds)
+        !seeds().any(finds)
     });
     assert_eq!(bugs, [], "these were not found");
 }

@@ -42,13 +42,13 @@ pub(super) fn serve(
             let calls = (&request, &GetHomeProgress { job });
             progress::call(api, connection, home, calls, &what).map(Reply::Checkpoint)
         }
-        CheckpointRequest::RollBack { job } => {
+        CheckpointRequest::RollBack { job, previous } => {
             let what = format!("cannot restore job {job}");
             run::credentials_of(&api.jobs, connection, caller, &what)?;
             let record = owned(api, caller, job, &what)?;
             let is_homeless = record.state.is_over() && !api.cluster.is_up(record.home);
             let slot = if is_homeless { api.node.own() } else { record.home };
-            let calls = (&RollBack { job }, &GetHomeProgress { job });
+            let calls = (&RollBack { job, previous }, &GetHomeProgress { job });
             let restored = progress::call(api, connection, slot, calls, &what)?;
             let carried = api.cluster.job(job).into_iter().flat_map(|it| it.carried);
             let is_new = |it: &Carried| record.carried.iter().all(|old| old.changes != it.changes);

@@ -32,8 +32,8 @@ pub(super) struct Disk {
     pub(super) notes: BTreeMap<Stream, [Notes<Checkpoint>; 2]>,
     /// The states whose copy or note has been damaged.
     pub(super) damaged: BTreeSet<usize>,
-    /// The states whose sync has completed, but of which a power cut has erased that fact.
-    pub(super) forgotten: BTreeSet<usize>,
+    /// The checkpoints whose sync has completed, but of which a power cut has erased that fact.
+    pub(super) forgotten: BTreeSet<(Stream, u64)>,
 }
 
 impl Disk {
@@ -73,15 +73,14 @@ impl Disk {
     pub(super) fn cut_power(&mut self, rng: &mut Rng) {
         self.copies.retain(|_, is_durable| *is_durable || rng.coin());
         self.sync_data();
-        for [cached, durable] in self.notes.values_mut() {
+        for (stream, [cached, durable]) in &mut self.notes {
             for (new, old) in cached.places.iter().zip(&mut durable.places) {
                 if new != old {
                     *old = rng.pick(&[*new, *old, None]);
                 }
             }
             durable.synced = rng.pick(&[cached.synced, durable.synced]);
-            let lost = |it: &&Checkpoint| it.number > durable.synced && it.number <= cached.synced;
-            self.forgotten.extend(cached.places.iter().flatten().filter(lost).map(|it| it.state));
+            self.forgotten.extend((durable.synced + 1..=cached.synced).map(|it| (*stream, it)));
             cached.clone_from(durable);
         }
     }
@@ -96,10 +95,22 @@ impl Disk {
         for notes in self.notes.values_mut().flatten() {
             if let Some(place) = notes.places.iter_mut().find(|it| has_state(**it, state)) {
                 *place = None;
-                // Without the note, `cut_power` cannot tell which state it forgets.
-                self.forgotten.insert(state);
             }
         }
+    }
+
+    /// Whether a power cut and damage have made an acknowledged checkpoint look exactly as if the
+    /// power had failed during its commit.
+    pub(super) fn looks_unfinished(&self, stream: Stream, last: Checkpoint) -> bool {
+        let Some([notes, _]) = self.notes.get(&stream) else { return false };
+        self.damaged.contains(&last.state)
+            && self.forgotten.contains(&(stream, last.number))
+            && notes.places.iter().flatten().any(|it| it.number + 1 == last.number)
+            && notes.places.iter().any(|it| it.is_none_or(|it| it == last))
+    }
+
+    pub(super) fn has_lost(&self, stream: Stream) -> bool {
+        self.notes.get(&stream).is_none_or(|[notes, _]| notes.places == [None, None])
     }
 }
 

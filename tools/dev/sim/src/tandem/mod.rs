@@ -30,6 +30,10 @@ pub enum Bug {
     StreamBeforeLog,
     /// A takeover passes over a damaged checkpoint on the word of one witness.
     DamagedAsUnfinished,
+    /// A takeover passes over a damaged checkpoint although a witness has noted its sync.
+    SyncIgnored,
+    /// A failed claim's checkpoint passes for that of a later run with the same number.
+    RivalNumber,
     /// A takeover claims its run although the home has begun another stream.
     OverlookedStream,
     /// A restarted daemon closes the stream with the checkpoint in its job table.

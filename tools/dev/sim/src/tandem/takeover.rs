@@ -17,15 +17,18 @@ pub(super) fn settle(world: &mut World, record: &Record, by_hand: bool) -> Optio
     if world.has(Bug::DamagedAsUnfinished) && matches!(answers[0], Answer::Blank) {
         answers[0] = answers[1].clone();
     }
+    for answer in answers.iter_mut().filter(|_| world.has(Bug::SyncIgnored)) {
+        if let Answer::Sealed(notes) = answer {
+            notes.synced = 0;
+        }
+    }
     let choice = choose(&record.last, &answers, by_hand);
     for candidate in &choice.candidates {
         if let Some(found) = world.find(*candidate).ok()? {
             if found.number < choice.candidates[0].number {
                 world.see("unfinished checkpoint passed over");
             }
-            if answers.iter().any(|it| may_have_later(it, found)) {
-                world.excuse_doubt(by_hand && answers.iter().any(is_gone));
-            }
+            world.excuse_doubt(stream, found, by_hand);
             if !choice.is_final {
                 world.see("one witness sufficed");
             }
@@ -35,18 +38,13 @@ pub(super) fn settle(world: &mut World, record: &Record, by_hand: bool) -> Optio
     None
 }
 
-fn is_gone(answer: &Answer<Checkpoint>) -> bool {
-    match answer {
-        Answer::Silent => false,
-        Answer::Blank => true,
-        Answer::Sealed(notes) => notes.places == [None, None],
+/// Whether the checkpoint in the log replaces that of another record.
+fn is_outdated(world: &World, known: &Record) -> bool {
+    let (granted, mut last) = (&world.granted, known.last);
+    if world.has(Bug::RivalNumber) {
+        last.run = granted.last.run;
     }
-}
-
-/// Whether a witness has a note, or the remains of one, that may be of a later checkpoint.
-fn may_have_later(answer: &Answer<Checkpoint>, found: Checkpoint) -> bool {
-    let is_later = |note: &Option<Checkpoint>| note.is_none_or(|it| it.number > found.number);
-    matches!(answer, Answer::Sealed(notes) if notes.places.iter().any(is_later))
+    prevails((granted.stream, &granted.last), (known.stream, &last))
 }
 
 /// A takeover that has chosen its checkpoint, and has yet to claim its run.
@@ -61,7 +59,7 @@ impl Takeover {
         let mut known = world.records[index].clone();
         if !granted.at.precedes(&known.at) {
             known = granted;
-        } else if prevails((granted.stream, &granted.last), (known.stream, &known.last)) {
+        } else if is_outdated(world, &known) {
             (known.stream, known.last) = (known.stream.max(granted.stream), granted.last);
         }
         let last = settle(world, &known, by_hand)?;
@@ -85,8 +83,7 @@ impl Takeover {
         }
         world.records.push(self.next.clone());
         let (granted, next) = (world.granted.clone(), &self.next);
-        let is_outdated = prevails((granted.stream, &granted.last), (next.stream, &next.last))
-            && !world.has(Bug::OverlookedStream);
+        let is_outdated = is_outdated(world, next) && !world.has(Bug::OverlookedStream);
         if world.rng.one_in(4) || is_outdated || !world.claim(Some(granted.at), next) {
             return Ok(None);
         }

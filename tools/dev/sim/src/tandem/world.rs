@@ -44,8 +44,10 @@ pub(super) struct World {
     parents: Vec<usize>,
     /// The last state whose output clients have seen.
     released: usize,
-    /// A released state that a takeover has had no means to recognize.
-    excused: Option<usize>,
+    /// Its checkpoint, if only a stream has committed that.
+    streamed: Option<(Stream, Checkpoint)>,
+    /// A released state that a takeover has had no means to recognize, and the one before it.
+    excused: Option<(usize, usize)>,
     seen: BTreeSet<&'static str>,
 }
 
@@ -65,6 +67,7 @@ impl World {
             granted,
             parents: vec![0],
             released: 0,
+            streamed: None,
             excused: None,
             seen: BTreeSet::new(),
         }
@@ -122,27 +125,41 @@ impl World {
             let is_kept = self.includes(self.granted.last.state, state);
             return is_kept.then_some(()).ok_or(Broken::TwoRuns);
         }
-        self.released = self.released.max(state);
+        if state >= self.released {
+            let stream =
+                record.stream.filter(|it| record.is_open() && it.base < record.last.number);
+            (self.released, self.streamed) = (state, stream.zip(Some(record.last)));
+        }
         Ok(())
     }
 
     /// With one sync, nothing can tell a checkpoint from an unfinished one if it is damaged on a
     /// witness that has lost power just after it. It takes two such witnesses to mislead a
-    /// takeover, or one if the other is gone and the user insists.
-    pub(super) fn excuse_doubt(&mut self, by_hand: bool) {
-        let state = self.released;
-        let is_doubtful = |it: &&Disk| it.damaged.contains(&state) && it.forgotten.contains(&state);
-        if self.disks.iter().filter(is_doubtful).count() + usize::from(by_hand) >= 2 {
-            self.excused = Some(state);
+    /// takeover, or one if the other is gone and the user insists. Even then, only that one
+    /// checkpoint may be passed over.
+    pub(super) fn excuse_doubt(&mut self, sealed: Stream, found: Checkpoint, by_hand: bool) {
+        let Some((stream, last)) = self.streamed else { return };
+        let disks = stream.witnesses.map(|slot| &self.disks[slot as usize]);
+        let misleads = disks.map(|it| it.looks_unfinished(stream, last));
+        let is_gone = disks.map(|it| by_hand && it.has_lost(stream));
+        let has_note = |it: &&Disk| {
+            it.notes.get(&stream).is_some_and(|[notes, _]| notes.places.contains(&Some(last)))
+        };
+        let is_usable = disks.iter().any(has_note) && matches!(self.find(last), Ok(Some(_)));
+        if (stream, last.number) == (sealed, found.number + 1)
+            && !is_usable
+            && (0..2).any(|index| misleads[index] && (misleads[1 - index] || is_gone[1 - index]))
+        {
+            self.excused = Some((last.state, found.state));
         }
     }
 
     pub(super) fn restore(&mut self, state: usize) -> Result<(), Broken> {
         if !self.includes(state, self.released) {
-            if self.excused != Some(self.released) {
+            if self.excused != Some((self.released, state)) {
                 return Err(Broken::RolledBack);
             }
-            self.released = state;
+            (self.released, self.streamed) = (state, None);
         }
         Ok(())
     }

@@ -77,11 +77,18 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
         write(cluster, &part, &envelope.blob, sync).map_err(refusal)
     });
     handlers.add(cluster, |cluster, WriteNoted { part, stream, stored }, envelope| {
+        let mut noted = Ok(());
         let note = |output: &mut Output, is_last: bool| {
             ensure!(is_last, "a part of the checkpoint is missing");
-            notes::add(&cluster.node, (part.job, stream), &stored, || output.sync())
+            let mut synced = Ok(());
+            noted = notes::add(&cluster.node, (part.job, stream), &stored, || {
+                synced = output.sync();
+                synced.as_ref().copied().map_err(|_| anyhow!("the sync has failed"))
+            });
+            synced
         };
-        write(cluster, &part, &envelope.blob, note).map_err(refusal)
+        // A refused note must not cut the file, which may by now have later checkpoints.
+        write(cluster, &part, &envelope.blob, note).and(noted).map_err(refusal)
     });
 }
 
@@ -152,6 +159,11 @@ pub(crate) fn relay(
 pub(crate) enum Missing {
     #[error("all copies of its last checkpoint are damaged or gone")]
     ForGood,
+    #[error(
+        "its last checkpoint is unfinished or damaged, and the node that could tell is gone; \
+         `clusterctl restore --previous {0}` uses the one before, which may undo released output"
+    )]
+    InDoubt(u32),
     #[error("cannot fetch its last checkpoint: {0:#}")]
     ForNow(anyhow::Error),
 }

@@ -34,6 +34,7 @@ use std::time::{Duration, Instant};
 
 const JOB: u32 = 900_007;
 const MIB: usize = 1 << 20;
+const ROLL_BACK: RollBack = RollBack { job: JOB, previous: false };
 
 struct Nodes {
     all: Vec<Arc<Checkpoints>>,
@@ -448,7 +449,7 @@ fn a_rollback_without_an_intact_copy_leaves_the_job_running() {
     let stored = nodes.store(&memory(1, MIB)).expect("stored");
     (0..2).for_each(|slot| nodes.damage(slot, &stored));
     let before = nodes.job(0);
-    let error = nodes.cluster(0).call(0, &RollBack { job: JOB }, ACTION_TIME).expect_err("damaged");
+    let error = nodes.cluster(0).call(0, &ROLL_BACK, ACTION_TIME).expect_err("damaged");
     assert!(error.to_string().contains("damaged or gone"), "{error}");
     assert_eq!(nodes.job(0), before);
 }
@@ -479,7 +480,7 @@ fn a_lost_job_is_restored_only_when_its_home_has_stopped_it() {
     let lost = JobRecord { state: JobState::Lost, revision: 99, ..nodes.job(0) };
     nodes.cluster(1).state().jobs.merge(lost.clone());
     let refusal = || {
-        let reply = nodes.cluster(1).call(1, &RollBack { job: JOB }, ACTION_TIME);
+        let reply = nodes.cluster(1).call(1, &ROLL_BACK, ACTION_TIME);
         reply.expect_err("refused").to_string()
     };
     assert!(refusal().contains("has continued on"));

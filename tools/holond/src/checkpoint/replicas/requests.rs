@@ -25,6 +25,9 @@ request!(StoreCheckpoint => StoredCheckpoint);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RollBack {
     pub(crate) job: u32,
+    /// Whether a last checkpoint that may be unfinished can be passed over.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) previous: bool,
 }
 request!(RollBack => StoredCheckpoint);
 
@@ -42,9 +45,9 @@ pub(crate) fn register(handle: &Arc<Checkpoints>) {
         let what = format!("cannot checkpoint job {job}");
         Ok(stored.map_err(|blocked| ApiError { what, ..blocked.error })?.row(&it.node.config))
     });
-    handlers.add(handle, |it, RollBack { job }, _| {
-        let stored =
-            it.replicas.entry(job).work(|_, progress| resume::roll_back(it, job, progress));
+    handlers.add(handle, |it, RollBack { job, previous }, _| {
+        let entry = it.replicas.entry(job);
+        let stored = entry.work(|_, progress| resume::roll_back(it, job, previous, progress));
         Ok(stored.map_err(|error| cannot_restore(job, error))?.row(&it.node.config))
     });
     handlers.add(handle, |it, AbandonArrival { job, restarts }, _| {

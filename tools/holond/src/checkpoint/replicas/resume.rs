@@ -95,7 +95,7 @@ pub(super) fn take_over(
     }
     let (mut last, reader) = match sealed.obtain(&it.cluster, progress) {
         Ok(found) => found,
-        Err(why @ Missing::ForGood) => return give_up(&why.to_string()),
+        Err(why @ (Missing::ForGood | Missing::InDoubt(_))) => return give_up(&why.to_string()),
         Err(why) => return Ok(decline(it, job, work, why.to_string())),
     };
     if let Err(error) = restore::check_run(it, &reader, &before) {
@@ -159,6 +159,7 @@ fn has_lost_results(cluster: &Cluster, record: &JobRecord) -> bool {
 pub(super) fn roll_back(
     it: &Checkpoints,
     job: u32,
+    previous: bool,
     progress: Progress<'_>,
 ) -> Result<Stored, ApiError> {
     let is_over = |record: &JobRecord| {
@@ -181,8 +182,7 @@ pub(super) fn roll_back(
     if is_lost {
         periodic::admit_again(&it.jobs, &before).map_err(|error| error.with_code(Code::Refused))?;
     }
-    // A job that still runs is never given up for a checkpoint that is in doubt.
-    let sealed = stream::seal(&it.cluster, &before, is_lost).ok_or_else(has_none)?;
+    let sealed = stream::seal(&it.cluster, &before, previous).ok_or_else(has_none)?;
     let (last, reader) = sealed.obtain(&it.cluster, progress).map_err(refuse)?;
     restore::check_run(it, &reader, &before)?;
     let turn = it.transfers.outgoing.take_turn(job);

@@ -12,6 +12,8 @@ use crate::job_files::blocked::refusal;
 use crate::job_files::Progress;
 use crate::rpc::{request, ACTION_TIME, QUERY_TIME};
 use anyhow::{anyhow, Result};
+use holon_api::rows::EventRow;
+use holon_api::EventKind;
 use holon_checkpoint_file::{Reader, Writer};
 use holon_cluster_state::stream::{choose, Answer, Choice, Notes, Stream};
 use serde::{Deserialize, Serialize};
@@ -108,6 +110,8 @@ pub(super) struct Sealed {
     /// The checkpoint that is going to be restored, unless it is damaged or unfinished.
     pub(super) expected: Stored,
     choice: Choice<Stored>,
+    /// Whether the user could still choose an earlier checkpoint.
+    has_previous: bool,
 }
 
 /// Ends the stream of a job, if it has one. Returns `None` if it has no checkpoint.
@@ -117,8 +121,12 @@ pub(super) fn seal(cluster: &Arc<Cluster>, record: &JobRecord, by_hand: bool) ->
         known.catch_up(granted);
     }
     let recorded = known.last.clone()?;
-    let choice = match known.open_stream() {
-        None => Choice { candidates: vec![recorded.clone()], is_final: true },
+    let [choice, widest] = match known.open_stream() {
+        None => {
+            let (candidates, bound) = (vec![recorded.clone()], recorded.number);
+            let choice = Choice { candidates, bound, is_final: true };
+            [choice.clone(), choice]
+        }
         Some(stream) => {
             let request = SealStream { job, stream };
             let replies = cluster.call_each(&stream.witnesses, &request, 3 * QUERY_TIME);
@@ -127,11 +135,12 @@ pub(super) fn seal(cluster: &Arc<Cluster>, record: &JobRecord, by_hand: bool) ->
                 (slot, Err(_)) if cluster.node.config.node(*slot).is_some() => Answer::Silent,
                 _ => Answer::Blank,
             };
-            choose(&recorded, &[answer(0), answer(1)], by_hand)
+            [by_hand, true].map(|by_hand| choose(&recorded, &[answer(0), answer(1)], by_hand))
         }
     };
     let expected = choice.candidates.first().cloned().unwrap_or(recorded);
-    Some(Sealed { job, stream: known.stream.map(Stream::closed), expected, choice })
+    let has_previous = widest.candidates.len() > choice.candidates.len();
+    Some(Sealed { job, stream: known.stream.map(Stream::closed), expected, choice, has_previous })
 }
 
 impl Sealed {
@@ -146,20 +155,21 @@ impl Sealed {
         cluster: &Cluster,
         progress: Progress<'_>,
     ) -> Result<(Stored, Reader), Missing> {
-        let (job, expected) = (self.job, self.expected.number);
+        let (job, bound) = (self.job, self.choice.bound);
         for stored in &self.choice.candidates {
             let reader = match copies::obtain(cluster, job, stored, progress) {
                 Err(Missing::ForGood) => continue,
                 reader => reader?,
             };
-            if stored.number < expected {
-                log::warn!(
-                    "job {job}: checkpoint {expected} is unfinished; using the previous one"
-                );
+            if stored.number < bound {
+                let why = format!("checkpoint {bound} looks unfinished; using the one before");
+                let (kind, job) = (EventKind::RestoreRefused.into(), Some(job));
+                cluster.node.note(EventRow { kind, job, object: Some(why), ..EventRow::default() });
             }
             return Ok((stored.clone(), reader));
         }
         Err(match self.choice.is_final {
+            true if self.has_previous => Missing::InDoubt(job),
             true => Missing::ForGood,
             false => Missing::ForNow(anyhow!("a node that knows which one it is does not respond")),
         })

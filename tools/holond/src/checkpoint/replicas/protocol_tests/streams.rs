@@ -4,7 +4,7 @@ use super::{memory, Nodes, JOB, MIB};
 use crate::checkpoint::replicas::copies::Missing;
 use crate::checkpoint::replicas::disk::sync_tests::{self, Counts};
 use crate::checkpoint::replicas::state::{Timer, Work};
-use crate::checkpoint::replicas::{commit, disk, notes, rehearsal, resume, stream};
+use crate::checkpoint::replicas::{commit, copies, disk, notes, rehearsal, resume, stream};
 use crate::cluster::agreement::grants;
 use crate::cluster::record::checkpoints::{Restored, Stored};
 use crate::cluster::table::store;
@@ -117,9 +117,21 @@ fn a_damaged_last_checkpoint_does_not_pass_for_an_unfinished_one() {
         assert_eq!(chosen(false), previous);
         fs::remove_file(nodes.notes(0)).expect("removed");
         assert_eq!([chosen(false), chosen(true)], [None, previous]);
+        let refusal = nodes.choose(2, &nodes.job(2), false).expect_err("refused").to_string();
+        assert_eq!(refusal.contains("restore --previous"), is_unfinished, "{refusal}");
         nodes.power_off(0);
         assert!(matches!(nodes.choose(2, &nodes.job(2), true), Err(Missing::ForNow(_))));
     }
+}
+
+#[test]
+fn a_late_request_leaves_the_later_checkpoints_on_the_holder() {
+    let mut nodes = Nodes::streaming();
+    let stream = nodes.job(0).checkpoints.stream.expect("a stream");
+    let [late, last] = [&b"123"[..], &b"1234"[..]].map(|it| nodes.store(it).expect("stored"));
+    let start = late.len - late.new_bytes;
+    copies::send_noted(nodes.cluster(0), (JOB, stream), &late, start).expect_err("it is too late");
+    assert!(disk::has(&nodes.all[1].node, JOB, &last));
 }
 
 #[test]
