@@ -110,7 +110,7 @@ impl<'a> Pool<'a> {
 
     /// Makes all workers write to some pages and check every byte.
     fn check(&self, round: usize) -> Result<()> {
-        self.cluster.sh(1, "pkill -USR1 -x prefork")?;
+        self.cluster.sh(1, &format!("clusterctl job kill {} -s USR1", self.job))?;
         self.reported(round)
     }
 
