@@ -104,15 +104,17 @@ impl Balance {
         std::thread::Builder::new().name("balance".into()).spawn(move || balance.run()).map(drop)
     }
 
-    /// Looks for the first process of a balanced job. Called once a second while there are jobs.
-    pub(crate) fn tick(self: &Arc<Self>) {
+    /// Whether a balanced job is here, of which the last sample showed no process. This does not
+    /// block.
+    pub(crate) fn awaits_process(&self) -> bool {
         let is_balanced = |job| self.cluster.job(job).is_some_and(|record| record.balance);
-        if self.jobs.inits.jobs().into_iter().any(is_balanced) {
-            let is_asleep = self.state.try_lock().is_some_and(|state| state.watching.is_none());
-            if is_asleep {
-                self.refreshed(|_, _| ());
-            }
-        }
+        self.state.try_lock().is_some_and(|state| state.watching.is_none())
+            && self.jobs.inits.jobs().into_iter().any(is_balanced)
+    }
+
+    /// Looks for that process. Called once a second while there is none.
+    pub(crate) fn tick(self: &Arc<Self>) {
+        self.refreshed(|_, _| ());
     }
 
     /// Takes a sample at once, because this node has begun or ceased to take guests.

@@ -53,10 +53,16 @@ impl Cluster {
         rpc::decode_reply::<R>(&reply)
     }
 
+    /// Among several nodes, this one gets at least [`ACTION_TIME`], so that it does not list itself
+    /// as missing when it is slow.
+    fn timeout_for(&self, slot: u32, timeout: Duration) -> Duration {
+        match slot == self.node.own() {
+            true => timeout.max(ACTION_TIME),
+            false => timeout,
+        }
+    }
+
     /// Starts calls to several nodes at once. The replies can be received in order of arrival.
-    ///
-    /// This node gets at least [`ACTION_TIME`], so that it does not list itself as missing when it
-    /// is slow.
     pub(crate) fn start_calls<R: Request>(
         self: &Arc<Self>,
         slots: &[u32],
@@ -66,7 +72,7 @@ impl Cluster {
         let (sender, replies) = channel();
         for &slot in slots {
             let (cluster, request, sender) = (self.clone(), request.clone(), sender.clone());
-            let timeout = if slot == self.node.own() { timeout.max(ACTION_TIME) } else { timeout };
+            let timeout = self.timeout_for(slot, timeout);
             // Sending fails if the caller has stopped reading replies.
             tasks::spawn(move || drop(sender.send((slot, cluster.call(slot, &request, timeout)))));
         }
@@ -80,8 +86,11 @@ impl Cluster {
         request: &R,
         timeout: Duration,
     ) -> Vec<NodeReply<R>> {
-        let mut replies: HashMap<u32, _> =
-            self.start_calls(slots, request, timeout).iter().collect();
+        // This thread would only wait, so it makes one of the calls itself.
+        let Some((&last, others)) = slots.split_last() else { return Vec::new() };
+        let pending = self.start_calls(others, request, timeout);
+        let reply = self.call(last, request, self.timeout_for(last, timeout));
+        let mut replies: HashMap<u32, _> = pending.iter().chain([(last, reply)]).collect();
         let not_sent = || Err(CallError::Busy("cannot create a thread".into()));
         slots.iter().map(|slot| (*slot, replies.remove(slot).unwrap_or_else(not_sent))).collect()
     }

@@ -97,11 +97,33 @@ impl PeerWork {
     }
 }
 
+/// The work that follows the processes of running jobs. Waking a thread interrupts them, so each
+/// part is started only if it has something to do.
+#[derive(Default)]
+struct JobWatchers {
+    balancer: Exclusive,
+    mirrorer: Exclusive,
+    reporter: Exclusive,
+}
+
+impl JobWatchers {
+    fn tick(&mut self, daemon: &Daemon) {
+        if daemon.balance.awaits_process() {
+            self.balancer.run(&daemon.balance, Balance::tick);
+        }
+        if mirror::is_due(&daemon.jobs) {
+            self.mirrorer.run(&daemon.jobs, mirror::tick);
+        }
+        if oom::has_news(&daemon.jobs) {
+            self.reporter.run(&daemon.jobs, oom::report_all);
+        }
+    }
+}
+
 /// The loop of the `tick` thread. Work that can block must not run directly on it.
 pub(crate) fn run(daemon: &Arc<Daemon>) {
-    let (mut finisher, mut keeper, mut reporter) =
-        (Exclusive::default(), Exclusive::default(), Exclusive::default());
-    let (mut balancer, mut mirrorer) = (Exclusive::default(), Exclusive::default());
+    let (mut finisher, mut keeper) = (Exclusive::default(), Exclusive::default());
+    let mut watchers = JobWatchers::default();
     let (mut settler, mut returner) = (Exclusive::default(), Exclusive::default());
     let (mut sessions, mut poller) = (Exclusive::default(), Exclusive::default());
     let mut carrier = Exclusive::default();
@@ -122,9 +144,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             daemon.supervision.tick();
             daemon.cpus.review();
             placement::prepare_peers(&daemon.placement);
-            balancer.run(&daemon.balance, Balance::tick);
-            mirrorer.run(&daemon.jobs, mirror::tick);
-            reporter.run(&daemon.jobs, oom::report_all);
+            watchers.tick(daemon);
             borrower::tick(&daemon.lending);
             replicas::tick(&daemon.checkpoints);
             if due.transitions {

@@ -1,10 +1,13 @@
 //! Runs detached tasks on a pool of threads. The pool grows on demand, so that a blocked task never
 //! delays another, and idle threads exit after a few seconds.
+//!
+//! Each thread waits on a channel of the standard library. Those of `crossbeam` yield the CPU four
+//! times before they wait, which on a busy node means as many switches to a job and back.
 
-use crossbeam_channel::{bounded, Receiver, Sender};
 use parking_lot::Mutex;
-use std::sync::{Arc, LazyLock};
-use std::thread::Builder;
+use std::sync::mpsc::{channel, Sender};
+use std::sync::Arc;
+use std::thread::{self, Builder, ThreadId};
 use std::time::Duration;
 
 /// The system may be short of threads for a moment.
@@ -15,43 +18,54 @@ const KEPT: Duration = Duration::from_secs(3);
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// A rendezvous channel: sending succeeds only if an idle thread is waiting.
-static IDLE: LazyLock<(Sender<Work>, Receiver<Work>)> = LazyLock::new(|| bounded(0));
+/// The idle threads, with the most recently used one last. Whoever removes another thread from
+/// this list must send it work.
+static IDLE: Mutex<Vec<(ThreadId, Sender<Work>)>> = Mutex::new(Vec::new());
 
 /// Runs `work` on another thread. Returns false, without running it, if no thread can be created.
 pub(crate) fn spawn(work: impl FnOnce() + Send + 'static) -> bool {
     let work = Arc::new(Mutex::new(Some(work)));
     for _ in 0..TRIES_MAX {
         let work = work.clone();
-        let once = move || {
+        let once: Work = Box::new(move || {
             let work = work.lock().take();
             if let Some(work) = work {
                 work();
             }
-        };
-        let mut next: Option<Work> = match IDLE.0.try_send(Box::new(once)) {
-            Ok(()) => return true,
-            Err(refused) => Some(refused.into_inner()),
-        };
-        let run = move || {
-            while let Some(work) = next {
-                work();
-                next = IDLE.1.recv_timeout(KEPT).ok();
-            }
-        };
-        match Builder::new().spawn(run) {
+        });
+        let idle = IDLE.lock().pop();
+        if let Some((_, thread)) = idle {
+            return thread.send(once).is_ok();
+        }
+        match Builder::new().spawn(move || serve(once)) {
             Ok(_) => return true,
             Err(error) => log::warn!("cannot create a thread: {error}; retrying"),
         }
-        std::thread::sleep(PAUSE);
+        thread::sleep(PAUSE);
     }
     log::error!("cannot create a thread; a background task was dropped");
     false
 }
 
+fn serve(first: Work) {
+    let (own, (sender, inbox)) = (thread::current().id(), channel());
+    let has_retired = || IDLE.lock().extract_if(.., |(id, _)| *id == own).next().is_some();
+    let mut next = Some(first);
+    while let Some(work) = next {
+        work();
+        IDLE.lock().push((own, sender.clone()));
+        next = match inbox.recv_timeout(KEPT) {
+            Ok(work) => Some(work),
+            Err(_) if has_retired() => None,
+            Err(_) => inbox.recv().ok(),
+        };
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crossbeam_channel::bounded;
 
     #[test]
     fn work_is_done_once() {

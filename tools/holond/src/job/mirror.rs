@@ -121,14 +121,24 @@ fn describe(jobs: &Jobs, job: u32) -> Vec<Described> {
     described.take(PROCESSES_MAX).collect()
 }
 
+/// Whether [`tick`] has anything to do: a job to update, or one to forget.
+pub(crate) fn is_due(jobs: &Jobs) -> bool {
+    let Mirror { seen, unsearched, without_proxies, .. } = &jobs.mirror;
+    jobs.inits.jobs().iter().any(|job| is_mirrored(jobs, *job))
+        || !seen.lock().is_empty()
+        || !unsearched.lock().is_empty()
+        || !without_proxies.lock().is_empty()
+}
+
+fn is_mirrored(jobs: &Jobs, job: u32) -> bool {
+    jobs.cluster.job(job).is_some_and(|it| it.balance && it.home == jobs.node.own())
+}
+
 /// Updates the surrogates and proxies of all balanced jobs of this home.
 pub(crate) fn tick(jobs: &Arc<Jobs>) {
-    let is_ours = |job: &u32| {
-        jobs.cluster.job(*job).is_some_and(|it| it.balance && it.home == jobs.node.own())
-    };
     let present = jobs.inits.jobs();
     jobs.mirror.unsearched.lock().retain(|job, _| present.contains(job));
-    let ours: Vec<u32> = present.into_iter().filter(is_ours).collect();
+    let ours: Vec<u32> = present.into_iter().filter(|job| is_mirrored(jobs, *job)).collect();
     jobs.mirror.seen.lock().retain(|job, _| ours.contains(job));
     jobs.mirror.without_proxies.lock().retain(|job| ours.contains(job));
     let Some(device) = jobs.node.device.as_ref().filter(|_| !ours.is_empty()) else { return };

@@ -13,6 +13,14 @@ use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use std::sync::Arc;
 
+/// Whether [`report_all`] has anything to do. This does not block.
+pub(crate) fn has_news(jobs: &Jobs) -> bool {
+    jobs.inits.jobs().into_iter().filter_map(|job| jobs.inits.get(job)).any(|init| {
+        let reported = init.oom_kills.try_lock();
+        reported.is_some_and(|count| cgroup::oom_kills(init.instance) > *count)
+    })
+}
+
 /// Reports new kills of all jobs that have an init on this node.
 pub(crate) fn report_all(jobs: &Arc<Jobs>) {
     for job in jobs.inits.jobs() {

@@ -2,6 +2,7 @@
 
 use super::{hook, is_ready, propose, read, PERIOD};
 use crate::cluster::{agreement, Cluster};
+use crossbeam_channel::Select;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use holon_cluster_state::notices::{Change, Notice, Ticket, ATTEMPTS_MAX, RUN_S};
@@ -32,7 +33,10 @@ pub(super) fn run(cluster: &Cluster) {
         if is_ready(cluster) && delivery.step(cluster, has_hook).is_none() {
             std::thread::sleep(PERIOD);
         }
-        let _ = changes.recv_timeout(PERIOD);
+        // `recv_timeout` would first yield the CPU four times, every second and on every node.
+        let mut select = Select::new();
+        select.recv(&changes);
+        let _ = select.select_timeout(PERIOD).map(|ready| ready.recv(&changes));
     }
 }
 
