@@ -156,8 +156,8 @@ pub(super) fn compare(report: &mut Report, what: &str, sides: [&[Work]; 2], bars
     if rounds == 0 || sides.iter().copied().flatten().any(|work| work.0.is_empty()) {
         return;
     }
-    let measures: [(_, fn(&Work) -> f64); 2] = [("busiest", Work::busiest), ("all", Work::total)];
-    for ((name, measure), bar) in measures.into_iter().zip(bars) {
+    let measures: [fn(&Work) -> f64; 2] = [Work::busiest, Work::total];
+    for ((name, measure), bar) in ["busiest", "all"].into_iter().zip(measures).zip(bars) {
         let [ours, theirs]: [Vec<_>; 2] =
             sides.map(|it| it[..rounds].iter().map(measure).collect());
         let what = format!("{what}, instructions of {name}");
