@@ -1,3 +1,4 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
  * A QEMU plugin that counts the instructions which a guest executes.
  *

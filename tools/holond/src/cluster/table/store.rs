@@ -1,5 +1,5 @@
-//! Stores the job table on disk, for the next start of the daemon. A change is added to the file with
-//! one write and one sync, and the file is replaced when it has no room left.
+//! Stores the job table on disk, for the next start of the daemon. A change is added to the file
+//! with one write and one sync, and the file is replaced when it has no room left.
 
 use super::layout::{self, Room};
 use super::{can_be_forgotten, JobTable};
