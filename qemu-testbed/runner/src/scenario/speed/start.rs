@@ -51,8 +51,12 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     // The next daemon finds the scope, in which the first job still runs.
     cluster.sh(1, "systemctl restart holond")?;
     cluster.sees_up(1, cluster.len())?;
-    check_scope(cluster, 1, start()?)?;
-    check_scope(cluster, 1, job)
+    for job in [start()?, job] {
+        check_scope(cluster, 1, job)?;
+        cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+        cluster.ended(1, job, SOON)?;
+    }
+    Ok(())
 }
 
 /// A job gets the next number while the log cannot commit, because the other daemons are stopped.
