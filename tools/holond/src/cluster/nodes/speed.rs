@@ -14,6 +14,8 @@ const FIRST_PAUSE: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_secs(120);
 /// The length of a measurement. An idle CPU needs a good part of it to reach its full frequency.
 const MEASURING_TIME: Duration = Duration::from_millis(200);
+/// The length if no CPU is idle. They have their frequency then, and the time is a job's.
+const BUSY_MEASURING_TIME: Duration = Duration::from_millis(20);
 /// The steps of a burst, which must be much shorter than a time slice: about 0.1 ms on hardware.
 const STEPS: u32 = 50_000;
 /// The fewest bursts of a measurement, for a thread that hardly gets a CPU.
@@ -22,9 +24,9 @@ const BURSTS_MIN: u32 = 32;
 const CHANGE_DIVISOR: u32 = 8;
 
 /// The steps per millisecond of the fastest burst. The others were interrupted, or shared a core.
-fn measure() -> u32 {
+fn measure(time: Duration) -> u32 {
     let (start, mut best, mut bursts) = (Instant::now(), Duration::MAX, 0);
-    while bursts < BURSTS_MIN || start.elapsed() < MEASURING_TIME {
+    while bursts < BURSTS_MIN || start.elapsed() < time {
         let before = Instant::now();
         cpu::compute(STEPS);
         (best, bursts) = (best.min(before.elapsed()), bursts + 1);
@@ -46,7 +48,8 @@ fn run(cluster: &Arc<Cluster>) {
         let is_first = meter.figure() == 0;
         std::thread::sleep(if is_first { cluster.node.time(FIRST_PAUSE) } else { PAUSE });
         let before = load::measure();
-        meter.add(measure(), before.running * 2 >= before.cpus);
+        let time = if before.running < before.cpus { MEASURING_TIME } else { BUSY_MEASURING_TIME };
+        meter.add(measure(time), before.running * 2 >= before.cpus);
         let published = figure(&cluster.state().machines, cluster.node.own());
         if meter.figure() != 0 && meter.figure().abs_diff(published) > published / CHANGE_DIVISOR {
             load::set_speed(cluster, meter.figure());
@@ -104,6 +107,6 @@ mod tests {
 
     #[test]
     fn a_measurement_has_a_result() {
-        assert!(measure() > 0);
+        assert!(measure(BUSY_MEASURING_TIME) > 0);
     }
 }
