@@ -7,12 +7,13 @@ use crate::bench::guests::{self, SCRIPTS, SUM};
 use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Side, Turns};
 use crate::process::quote;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{as_user, Cluster};
 use crate::support::packages;
 
 /// The tasks under `xargs`, and the seconds that each computes. Under emulation, their runtimes
 /// take seconds just to start.
 const XARGS_TASKS: usize = 2;
+const HALF: usize = XARGS_TASKS / 2;
 const XARGS_SECONDS: f64 = 20.0;
 const JAVA: &str = "/usr/lib/jvm/default-java/bin/java";
 /// The guest image has the sources of zlib.
@@ -98,8 +99,23 @@ pub(in crate::bench) fn make(cluster: &mut Cluster, report: &mut Report) -> Resu
 fn xargs(cluster: &Cluster, report: &mut Report, language: &str, task: &str, steps: usize) {
     let name = format!("xargs, {XARGS_TASKS} {language} tasks of {XARGS_SECONDS} s");
     let last = steps + XARGS_TASKS - 1;
-    let line = |_| format!("seq {steps} {last} | xargs -P$(nproc) -n1 {task}");
-    compare(cluster, report, &name, (Side::Alone, 0.7), line);
+    let line = |first, last| format!("seq {first} {last} | xargs -P$(nproc) -n1 {task}");
+    let halves = [line(steps, steps + HALF - 1), line(steps + HALF, last)];
+    let turns =
+        Turns::take(
+            cluster,
+            &name,
+            &[Side::Alone, Side::Job, Side::Halves],
+            |side, _| match side {
+                Side::Halves => guests::timed_on_both(cluster, halves.clone()),
+                _ => guests::timed(
+                    cluster,
+                    &format!("{} sh -c {}", side.job(), quote(&line(steps, last))),
+                ),
+            },
+        );
+    turns.compare(report, Side::Alone, Bar::AtMost(0.7));
+    turns.compare(report, Side::Halves, Bar::Shown);
 }
 
 /// Node.js has threads, epoll instances, eventfds and io_uring instances.
@@ -114,7 +130,8 @@ pub(in crate::bench) fn node(cluster: &mut Cluster, report: &mut Report) -> Resu
 pub(in crate::bench) fn java(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     prepare(cluster, "default-jre-headless")?;
     let javac = format!("{JAVA} -XX:TieredStopAtLevel=1 -m jdk.compiler/com.sun.tools.javac.Main");
-    guests::run(cluster, &format!("{javac} -proc:none -d classes {SCRIPTS}/Task.java"))?;
+    let compile = as_user(&format!("{javac} -proc:none -d classes {SCRIPTS}/Task.java"));
+    guests::on_all(cluster, |_| compile.clone())?;
     let task = format!("{JAVA} -cp ~/classes Task");
     xargs(cluster, report, "Java", &task, steps(cluster, &task, XARGS_SECONDS)?);
     Ok(())
