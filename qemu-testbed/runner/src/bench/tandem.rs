@@ -9,6 +9,7 @@ use super::guests::{self, SCRIPTS};
 use super::report::{median, spread, Bar, Report};
 use super::turns::Measured;
 use super::{options, profile, work};
+use crate::support::balancer;
 use crate::support::cluster::Cluster;
 use crate::support::redis::{Redis, CLIENT_NODE};
 
@@ -18,6 +19,8 @@ const PROGRAM: &str = "/usr/local/share/rewrite.py";
 const LAST_JOB: &str = "$(cat /var/tmp/rewrite.job)";
 /// How long the computation takes without checkpoints.
 const COMPUTATION_S: f64 = 30.0;
+/// How long a takeover waits for the old home to stop the job, at timescale 1.
+const LEASE_S: f64 = 5.0;
 /// For how long replies are timed. Polling meanwhile would slow the guests down.
 const SAMPLE_TIME: Duration = Duration::from_secs(15);
 
@@ -69,7 +72,12 @@ pub(super) fn redis(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let last =
         cluster.json(CLIENT_NODE, &format!("job show {}", redis.server))?["checkpoint"].take();
     println!("{plain:.2} ms unprotected, {tandem:.0} ms in tandem; last checkpoint: {last}");
-    report.ratio("Redis reply time: tandem to unprotected", &[tandem], &[plain], Bar::Shown)?;
+    report.ratio(
+        "Redis reply time: tandem to unprotected",
+        &[tandem],
+        &[plain],
+        Bar::AtMost(60.0),
+    )?;
     if options::profile() {
         profile::during(cluster, "Redis in tandem", || {
             thread::sleep(SAMPLE_TIME);
@@ -77,16 +85,22 @@ pub(super) fn redis(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
         })?;
         print_journal(cluster, 1)?;
     }
+    let lease_s = LEASE_S * balancer::timescale(cluster)?;
     let before = redis.replies(cluster)?.concat().len();
     cluster.sh(CLIENT_NODE, "logger -t holond the power cut follows")?;
     cluster.kill(1)?;
     // Polling would slow the takeover down.
     thread::sleep(2 * SAMPLE_TIME);
     redis.answers(cluster, 3)?;
-    print_journal(cluster, 2).and_then(|()| print_journal(cluster, 3))?;
+    // The steps of the takeover account for the outage.
+    for node in [2, 3] {
+        println!("{}", cluster.sh(node, "journalctl -t holond -o short-precise -n 12")?);
+    }
     let all = redis.replies(cluster)?.concat();
     let longest = spread(all.get(before..).context("the client's log was trimmed")?).max;
-    report.value("Redis in tandem: seconds of outage in a power cut", longest / 1000.0, Bar::Shown);
+    println!("The client has waited for {:.1} s.", longest / 1000.0);
+    let what = "Redis in tandem: outage in a power cut to the lease";
+    report.ratio(what, &[longest / 1000.0], &[lease_s], Bar::AtMost(1.6))?;
     redis.finish(cluster)
 }
 

@@ -132,7 +132,8 @@ pub(in crate::bench) fn java(cluster: &mut Cluster, report: &mut Report) -> Resu
     let javac = format!("{JAVA} -XX:TieredStopAtLevel=1 -m jdk.compiler/com.sun.tools.javac.Main");
     let compile = as_user(&format!("{javac} -proc:none -d classes {SCRIPTS}/Task.java"));
     guests::on_all(cluster, |_| compile.clone())?;
-    let task = format!("{JAVA} -cp ~/classes Task");
+    // A JVM that starts beside another may find its file of counters locked, and warns of that.
+    let task = format!("{JAVA} -Xlog:disable -Xlog:all=warning:stderr -cp ~/classes Task");
     xargs(cluster, report, "Java", &task, steps(cluster, &task, XARGS_SECONDS)?);
     Ok(())
 }
