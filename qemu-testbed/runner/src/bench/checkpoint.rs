@@ -20,7 +20,8 @@ pub(super) struct Load {
 pub(super) const SORT: Load = Load {
     name: "sort",
     prepare: "seq 4000000 >input",
-    command: "LC_ALL=C sort -S 256M -k1.4n input -o output",
+    // On a fast host, one run ends before its first large checkpoint is stored.
+    command: "for run in 1 2; do LC_ALL=C sort -S 256M -k1.4n input -o output; done",
 };
 pub(super) const XZ: Load =
     Load { name: "xz", prepare: "seq 2500000 >input", command: "xz -8 -T1 <input >output" };
