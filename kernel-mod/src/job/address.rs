@@ -104,9 +104,9 @@ impl JobAddress {
     }
 
     /// Draws the clients' packets to this node while a restore recreates their connections.
-    pub(crate) fn collect(&self) {
+    pub(crate) fn collect_packets(&self) {
         if !self.is_here() {
-            self.gate.collect();
+            self.gate.collect_packets();
         }
     }
 

@@ -207,7 +207,7 @@ fn address_claim(_file: &OpenFile, arg: u64) -> Result<u64> {
     let address = job::address_of(job).ok_or(Errno::ENOENT)?;
     let awaits_restore = |it: &Job| it.is_tandem && it.relocation == Relocation::Arriving;
     if awaits_restore(job::lock()?.jobs.get(job)?) {
-        address.collect();
+        address.collect_packets();
         return Ok(0);
     }
     // The purge takes the RTNL lock, so the tables are not locked during it.

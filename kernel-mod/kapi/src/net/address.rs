@@ -44,7 +44,7 @@ pub enum Fate {
     Replayed = raw::KPI_PACKET_REPLAYED,
     /// It is lost.
     Dropped = raw::KPI_PACKET_DROPPED,
-    /// It has come early because of [`Address::collect`], and has other fates too.
+    /// It has come early because of [`Address::collect_packets`], and has other fates too.
     Collected = raw::KPI_PACKET_COLLECTED,
 }
 
@@ -108,7 +108,7 @@ impl Address {
 
     /// Announces the address behind its closed gate, and keeps incoming packets until that opens.
     /// No other node may answer for the address any more. Does not sleep.
-    pub fn collect(&self) {
+    pub fn collect_packets(&self) {
         // SAFETY: a live address.
         unsafe { raw::kpi_address_collect(self.0.as_ptr()) }
     }

@@ -36,7 +36,7 @@ struct kpi_address {
 	u64 expiry; /* in jiffies: from then on the gate counts as closed; 0 for never */
 	bool is_fenced;
 	bool is_staying; /* no other node will open its gate during this freeze */
-	bool is_collecting; /* the gate is closed only because the sockets have yet to be restored */
+	bool is_collecting; /* the gate is closed only until the sockets have been restored */
 	struct holon_relay relay;
 	struct holon_plug plug;
 	struct nf_hook_ops hooks[ARRAY_SIZE(address_hook_points)];
