@@ -191,7 +191,7 @@ impl World {
             assert!(round < if self.is_hostile { 100 } else { 1 }, "a fetch is stuck");
             self.network.extend(open.iter().map(|fetch| Packet::Get(fetch.to_message(flags))));
             // Some packets stay behind, and arrive during a later move.
-            while !self.network.is_empty() && !(self.is_hostile && self.rng.one_in(200)) {
+            while !(self.network.is_empty() || self.is_hostile && self.rng.one_in(200)) {
                 self.step();
             }
         }
