@@ -106,7 +106,7 @@ fn drain(cluster: &Cluster) -> Result<([f64; 3], Work)> {
     let start = as_user(&starts(JOBS, "clusterctl run -d --portable --cwd /tmp --"));
     cluster.sh(1, &start)?;
     let figures = observe(cluster, (JOBS, JOBS), || {
-        let result = profile::during(cluster, "drain", || cluster.json(2, "drain node1"))?;
+        let result = cluster.json(2, "drain node1")?;
         let downtimes = result["jobs"].as_array().into_iter().flatten().map(downtime_ms);
         println!("  downtimes in ms: {:.0?}", downtimes.collect::<Result<Vec<_>>>()?);
         result["seconds"].as_f64().with_context(|| format!("no duration in {result}"))
@@ -151,7 +151,7 @@ fn observe(
         names(1, "stalls-ready", count)?;
         set_clock(cluster)?;
         signal(1, "USR2")?;
-        let (seconds, work) = work::during(empty)?;
+        let (seconds, work) = profile::during(cluster, "drain", || work::during(empty))?;
         signal(2, "USR1")?;
         let pauses: Result<Vec<f64>, _> =
             names(2, "stalls=", moved)?.iter().map(|it| it.parse()).collect();
