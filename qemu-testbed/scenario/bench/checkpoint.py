@@ -1,6 +1,9 @@
 """checkpoint.py holon|criu|memory MB: one round of `bench checkpoint`, printed as JSON.
 
-Both tools write to the same disk and sync it, and restore from the page cache.
+Both tools write to the same disk and sync it. Each restores once with all of its files in the page
+cache, and once with none, so it does not matter what a save leaves there.
+
+Before and after each step whose instructions are counted, this prints a line and waits for one.
 """
 
 import json
@@ -11,6 +14,8 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 PROGRAM = "/usr/lib/holon-testbed/resident"
@@ -21,11 +26,32 @@ def run(line: str) -> str:
     return subprocess.check_output(line.split(), text=True).strip()
 
 
-def timed(*lines: str) -> float:
+def meet_runner(word: str) -> None:
+    print(word, flush=True)
+    sys.stdin.readline()
+
+
+@contextmanager
+def measured(figures: Figures, step: str) -> Iterator[None]:
+    meet_runner(step)
     began = time.monotonic()
-    for line in lines:
-        run(line)
-    return time.monotonic() - began
+    yield
+    figures[step] = time.monotonic() - began
+    meet_runner("done")
+
+
+def restores(files: list[Path]) -> Iterator[str]:
+    """Prepares the page cache for each kind of restore, and yields its name."""
+    buffer = bytearray(1 << 20)
+    for path in files:
+        with path.open("rb", buffering=0) as file:
+            while file.readinto(buffer):
+                pass
+    yield "restore"
+    for path in files:
+        with path.open("rb") as reader:
+            os.posix_fadvise(reader.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    yield "restore from disk"
 
 
 def line_after(log: Path, count: int) -> float:
@@ -69,13 +95,16 @@ def holon(mb: str) -> Figures:
     job = start_job(mb)
     log = log_of(job)
     ask(log)
-    figures = {"save": timed(f"clusterctl checkpoint {job} --to ../saved"), "pause": ask(log)}
+    figures: Figures = {}
+    with measured(figures, "save"):
+        run(f"clusterctl checkpoint {job} --to ../saved")
+    figures["pause"] = ask(log)
     end_job(job)
-    began = time.monotonic()
-    job = run("clusterctl restore ../saved")
-    figures["restore"] = time.monotonic() - began
-    ask(log_of(job))
-    end_job(job)
+    for step in restores([Path("../saved")]):
+        with measured(figures, step):
+            job = run("clusterctl restore ../saved")
+        ask(log_of(job))
+        end_job(job)
     # This is last, or the daemon would delete the stored checkpoint during the restore.
     job = start_job(mb)
     run(f"clusterctl checkpoint {job}")
@@ -95,17 +124,25 @@ def criu(mb: str) -> Figures:
     run("mkdir first second")
     ask(log)
     size, dump = log.stat().st_size, f"criu dump -t {program.pid} --leave-running --track-mem"
-    figures = {"save": timed(f"{dump} -D first", "sync -f first"), "pause": ask(log)}
+    figures: Figures = {}
+    with measured(figures, "save"):
+        run(f"{dump} -D first")
+        run("sync -f first")
+    figures["pause"] = ask(log)
     ask(log, signal.SIGUSR2)
     run(f"{dump} -D second --prev-images-dir ../first")
     figures["increment"] = sum(file.stat().st_size for file in Path("second").glob("*.img"))
     program.kill()
     program.wait()
-    # CRIU refuses to restore a process whose output has grown.
-    os.truncate(log, size)
-    figures["restore"] = timed("criu restore -d -D first")
-    ask(log)
-    kill()
+    for step in restores(list(Path("first").glob("*.img"))):
+        # CRIU refuses to restore a process whose output has grown, or whose PID is in use.
+        os.truncate(log, size)
+        while Path(f"/proc/{program.pid}").exists():
+            time.sleep(0.01)
+        with measured(figures, step):
+            run("criu restore -d -D first")
+        ask(log)
+        kill()
     return figures
 
 

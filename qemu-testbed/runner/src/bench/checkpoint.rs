@@ -1,13 +1,16 @@
 //! What checkpoints cost, compared with CRIU and with running unprotected.
 
 use std::collections::HashMap;
+use std::io::{BufRead, BufReader, Write};
+use std::process::Stdio;
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{anyhow, ensure, Context, Result};
 
 use super::guests::{self, SCRIPTS};
-use super::options;
 use super::report::{Bar, Report};
-use super::work;
+use super::work::{self, Work};
+use super::{options, profile};
+use crate::node::ssh::Terminal;
 use crate::support::cluster::Cluster;
 
 /// A command that takes one to three minutes, and what creates its input in the working directory.
@@ -32,13 +35,69 @@ pub(super) const BUILD: Load = Load {
 };
 
 pub(super) fn beside_criu(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let bars = [("pause", 0.1), ("save", 2.0), ("restore", 4.0), ("increment", 1.0)];
+    let bars = [
+        ("pause", Bar::AtMost(0.1)),
+        ("save", Bar::AtMost(2.0)),
+        ("restore", Bar::AtMost(4.0)),
+        ("restore from disk", Bar::Shown),
+        ("increment", Bar::AtMost(1.0)),
+    ];
     compare(cluster, report, ["holon 256", "criu 256"], "Holon to CRIU", &bars)
 }
 
 pub(super) fn memory(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let (what, bars) = ("peak memory at 256 MB to 26 MB", [("save", 2.0), ("restore", 2.0)]);
-    compare(cluster, report, ["memory 256", "memory 26"], what, &bars)
+    let bars = ["save", "restore"].map(|name| (name, Bar::AtMost(2.0)));
+    compare(cluster, report, ["memory 256", "memory 26"], "peak memory at 256 MB to 26 MB", &bars)
+}
+
+/// One run of `checkpoint.py`, by the names of its figures.
+struct Round {
+    figures: HashMap<String, f64>,
+    work: HashMap<String, Work>,
+}
+
+impl Round {
+    fn run(cluster: &mut Cluster, side: &str) -> Result<Self> {
+        let line = format!("timeout 600 python3 -S {SCRIPTS}/checkpoint.py {side}");
+        let mut command = cluster.instance().ssh(1)?.exec(&[line], Terminal::No);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut ssh = command.spawn().context("run ssh")?;
+        let round = match ssh.stdin.take().zip(ssh.stdout.take()) {
+            Some((input, output)) => Self::follow(cluster, side, input, BufReader::new(output)),
+            None => Err(anyhow!("ssh has no pipes")),
+        };
+        let status = ssh.wait()?;
+        ensure!(status.success(), "`checkpoint.py {side}` ended with {status}");
+        round
+    }
+
+    /// The script waits before and after each step, so that its count includes nothing else.
+    fn follow(
+        cluster: &Cluster,
+        side: &str,
+        mut input: impl Write,
+        output: impl BufRead,
+    ) -> Result<Self> {
+        let mut lines = output.lines();
+        let mut next = || anyhow::Ok(lines.next().context("the script printed no figures")??);
+        let mut work = HashMap::new();
+        loop {
+            let line = next()?;
+            if let Ok(figures) = serde_json::from_str(&line) {
+                println!("{side:>10}: {line}");
+                return Ok(Self { figures, work });
+            }
+            let (label, step) = (format!("{side}: {line}"), || {
+                writeln!(input)?;
+                next()
+            });
+            let (end, done) = profile::during(cluster, &label, || work::during(step))?;
+            ensure!(end == "done", "the script printed {end:?} after {line:?}");
+            writeln!(input)?;
+            println!("  {label}{done}");
+            work.insert(line, done);
+        }
+    }
 }
 
 /// Alternates between two argument lists of `checkpoint.py`.
@@ -47,22 +106,24 @@ fn compare(
     report: &mut Report,
     sides: [&str; 2],
     what: &str,
-    bars: &[(&str, f64)],
+    bars: &[(&str, Bar)],
 ) -> Result<()> {
-    let mut rounds: [Vec<HashMap<String, f64>>; 2] = Default::default();
+    let mut rounds: [Vec<Round>; 2] = Default::default();
     for _ in 0..options::rounds() {
         for (side, rounds) in sides.iter().zip(&mut rounds) {
-            let line = format!("python3 -S {SCRIPTS}/checkpoint.py {side}");
-            let (text, work) = work::during(|| cluster.sh(1, &line))?;
-            println!("{side:>10}: {}{work}", text.trim());
-            rounds.push(serde_json::from_str(&text)?);
+            rounds.push(Round::run(cluster, side)?);
         }
     }
     bars.iter().try_for_each(|&(name, bar)| {
         let [ours, peer]: [Vec<f64>; 2] = rounds
             .each_ref()
-            .map(|side| side.iter().filter_map(|round| round.get(name)).copied().collect());
-        report.ratio(&format!("{name}: {what}"), &ours, &peer, Bar::AtMost(bar))
+            .map(|side| side.iter().filter_map(|round| round.figures.get(name)).copied().collect());
+        let [our_work, peer_work]: [Vec<Work>; 2] = rounds
+            .each_ref()
+            .map(|side| side.iter().filter_map(|round| round.work.get(name)).cloned().collect());
+        let what = format!("{name}: {what}");
+        work::compare(report, &what, [&our_work, &peer_work], [Bar::Shown; 2]);
+        report.ratio(&what, &ours, &peer, bar)
     })
 }
 
