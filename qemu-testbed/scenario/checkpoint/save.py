@@ -125,16 +125,19 @@ def stop() -> None:
 
 
 def full_disk() -> None:
-    small = TOP / "small"
-    sh(f"mkdir {small} && mount -t tmpfs -o size=4m tmpfs {small}")
-    try:
-        job = run()
-        for option in ("", "--stop"):
-            job.is_refused("No space left", f"--to {small}/job.ckpt {option}")
-        assert not os.listdir(small)
-        job.finish()
-    finally:
-        sh(f"umount -l {small}")
+    small, image = TOP / "small", TOP / "image"
+    sh(f"mkfs.ext4 -qF {image} 12M")
+    job = run()
+    # On ext4, the memory bypasses the page cache.
+    for source in ("-t tmpfs -o size=4m tmpfs", image):
+        sh(f"mount -m {source} {small} && chown user {small}")
+        try:
+            for option in ("", "--stop"):
+                job.is_refused("No space left", f"--to {small}/job.ckpt {option}")
+            assert set(os.listdir(small)) <= {"lost+found"}
+        finally:
+            sh(f"umount -l {small}")
+    job.finish()
 
 
 def secrets() -> None:

@@ -5,6 +5,7 @@
 
 #![allow(clippy::len_without_is_empty, reason = "these are lengths of files, not of collections")]
 
+mod buffer;
 mod content;
 mod layout;
 mod pieces;
@@ -14,6 +15,7 @@ mod tests;
 mod transfer;
 mod write;
 
+pub use buffer::Buffer;
 pub use content::{Content, Extent};
 pub use layout::Format;
 pub use read::Reader;

@@ -108,7 +108,7 @@ fn a_buffer_of_new_blocks_reaches_the_sink_without_a_copy() -> Result<()> {
         fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()> {
             Ok(self.0.write_all_at(bytes, position)?)
         }
-        fn write_buffer(&mut self, position: u64, buffer: &mut Vec<u8>) -> Result<()> {
+        fn write_buffer(&mut self, position: u64, buffer: &mut Buffer) -> Result<()> {
             self.write_at(position, &std::mem::take(buffer))
         }
         fn sync(&mut self) -> Result<()> {
@@ -122,7 +122,8 @@ fn a_buffer_of_new_blocks_reaches_the_sink_without_a_copy() -> Result<()> {
     let (mut content, mut taken) = (Content::default(), Vec::new());
     writer.store(b"this is still buffered")?;
     for (offset, part) in (0..).step_by(BUFFER_LEN).zip(data.chunks(BUFFER_LEN)) {
-        let mut buffer = part.to_vec();
+        let mut buffer = Buffer::default();
+        buffer.assign(part);
         writer.add_buffer(&mut content, offset, &mut buffer)?;
         taken.push(buffer.is_empty());
     }

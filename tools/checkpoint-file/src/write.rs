@@ -4,7 +4,7 @@ use crate::content::{Content, ZEROS};
 use crate::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
 use crate::pieces::{self, Piece, WHOLE_LEN_MAX};
 use crate::read::Draft;
-use crate::{Commit, Format, Reader, BLOCK, BLOCK_LEN, BUFFER_LEN};
+use crate::{Buffer, Commit, Format, Reader, BLOCK, BLOCK_LEN, BUFFER_LEN};
 use anyhow::{ensure, Context, Result};
 use nix::sys::memfd::{memfd_create, MFdFlags};
 use serde::Serialize;
@@ -26,10 +26,11 @@ pub trait Sink: Send {
     /// Each call continues where the last one has ended.
     fn write_at(&mut self, position: u64, bytes: &[u8]) -> Result<()>;
     /// The same, but it may exchange the buffer for another one instead of copying it.
-    #[allow(clippy::ptr_arg, reason = "an implementation may take the allocation")]
-    fn write_buffer(&mut self, position: u64, buffer: &mut Vec<u8>) -> Result<()> {
+    fn write_buffer(&mut self, position: u64, buffer: &mut Buffer) -> Result<()> {
         self.write_at(position, buffer)
     }
+    /// See [`Writer::bypass_cache`].
+    fn bypass_cache(&mut self) {}
     /// Makes everything durable that has been written.
     fn sync(&mut self) -> Result<()>;
 }
@@ -130,6 +131,12 @@ impl Writer {
         self.is_indexing = false;
     }
 
+    /// Allows the sink to wait for the disk in each further write, because only the time until the
+    /// sync still matters.
+    pub fn bypass_cache(&mut self) {
+        self.sink.bypass_cache();
+    }
+
     /// Leaves [`Self::sync`] to the callers of [`Self::commit`], who can do other work meanwhile.
     pub fn defer_sync(&mut self) {
         self.defers_sync = true;
@@ -163,7 +170,7 @@ impl Writer {
         &mut self,
         content: &mut Content,
         offset: u64,
-        buffer: &mut Vec<u8>,
+        buffer: &mut Buffer,
     ) -> Result<()> {
         let len = buffer.len();
         if len != BUFFER_LEN || !offset.is_multiple_of(BLOCK) {

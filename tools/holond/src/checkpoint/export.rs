@@ -3,6 +3,9 @@
 //! A thread with the client's credentials does the writing. Quotas therefore apply, and a file
 //! system that hangs cannot keep the job frozen.
 
+mod direct;
+mod queue;
+
 use super::save;
 use super::Checkpoints;
 use crate::host::rights::as_user;
@@ -12,11 +15,11 @@ use crate::job_files::blocked::refusal;
 use crate::job_files::Audience;
 use crate::rpc::request;
 use anyhow::{anyhow, ensure, Context, Result};
-use crossbeam_channel::{bounded, Receiver, Sender};
 use holon_api::rows::JobSaved;
 use holon_api::ApiError;
-use holon_checkpoint_file::{Sink, Writer};
+use holon_checkpoint_file::{Buffer, Sink, Writer};
 use parking_lot::Mutex;
+use queue::{Queue, Step};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::File;
@@ -48,45 +51,17 @@ request!(GetExportProgress => Option<String>);
 struct WriteExport {
     destination: u64,
     step: Step,
+    /// Whether a write may bypass the page cache.
+    #[serde(default)]
+    is_direct: bool,
 }
 request!(WriteExport => ());
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Step {
-    /// Writes the blob at this position.
-    Write(u64),
-    Sync,
-}
 
 /// The exports in which this node takes part, by the ID of their destination.
 #[derive(Default)]
 pub(crate) struct Exports {
     queues: Mutex<HashMap<u64, Arc<Mutex<Queue>>>>,
     progress: Mutex<HashMap<u64, String>>,
-}
-
-/// The connection to the thread that writes a file. One write overlaps with the caller's work.
-struct Queue {
-    steps: Sender<(Step, Vec<u8>)>,
-    /// Returns the buffer of each step, so that it is allocated only once.
-    results: Receiver<Result<Vec<u8>>>,
-}
-
-impl Queue {
-    fn submit(&self, step: Step, fill: impl FnOnce(&mut Vec<u8>), time: Duration) -> Result<()> {
-        let mut buffer = self.previous(time)?;
-        fill(&mut buffer);
-        self.steps.send((step, buffer))?;
-        // An export has one checkpoint, so nothing follows the sync.
-        if step == Step::Sync {
-            self.previous(time)?;
-        }
-        Ok(())
-    }
-
-    fn previous(&self, time: Duration) -> Result<Vec<u8>> {
-        self.results.recv_timeout(time).map_err(|_| anyhow!("its file system does not respond"))?
-    }
 }
 
 /// A client's file. Dropping this cancels an export that is not complete.
@@ -96,29 +71,16 @@ pub(crate) struct Destination<'a> {
 }
 
 impl<'a> Destination<'a> {
-    pub(crate) fn new(it: &'a Checkpoints, mut file: File, client: Account) -> Result<Self> {
-        let ((steps, queued), (report, results)) = (bounded::<(Step, Vec<u8>)>(1), bounded(1));
+    pub(crate) fn new(it: &'a Checkpoints, file: File, client: Account) -> Result<Self> {
+        let (queue, worker) = Queue::new();
         let serve = move || {
-            let served = as_user(&client, || {
-                let metadata = file.metadata()?;
-                ensure!(metadata.is_file() && metadata.len() == 0, "it is not an empty file");
-                let _ = report.send(Ok(Vec::new()));
-                for (step, bytes) in queued {
-                    match step {
-                        Step::Write(position) => file.write_at(position, &bytes)?,
-                        Step::Sync => file.sync()?,
-                    }
-                    let _ = report.send(Ok(bytes));
-                }
-                Ok(())
-            });
-            if let Err(error) = served {
-                let _ = report.send(Err(error));
+            if let Err(error) = as_user(&client, || worker.serve(file)) {
+                worker.fail(error);
             }
         };
         ensure!(tasks::spawn(serve), "cannot create a thread");
         let id = RandomState::new().hash_one(());
-        it.exports.queues.lock().insert(id, Arc::new(Mutex::new(Queue { steps, results })));
+        it.exports.queues.lock().insert(id, Arc::new(Mutex::new(queue)));
         Ok(Self { exports: &it.exports, id })
     }
 }
@@ -134,13 +96,18 @@ struct Client {
     it: Arc<Checkpoints>,
     slot: u32,
     destination: u64,
+    is_direct: bool,
 }
 
 impl Client {
+    fn request(&self, step: Step) -> WriteExport {
+        WriteExport { destination: self.destination, step, is_direct: self.is_direct }
+    }
+
     fn send(&self, step: Step, bytes: &[u8]) -> Result<()> {
-        let request = WriteExport { destination: self.destination, step };
+        let request = self.request(step);
         if self.slot == self.it.node.own() {
-            return write(&self.it, &request, |buffer| bytes.clone_into(buffer));
+            return write(&self.it, &request, |buffer| buffer.assign(bytes));
         }
         self.it.files.ask_target(self.slot, &request, bytes).map_err(|it| anyhow!(it.error.why))
     }
@@ -156,12 +123,15 @@ impl Sink for Client {
         Ok(())
     }
 
-    fn write_buffer(&mut self, position: u64, buffer: &mut Vec<u8>) -> Result<()> {
+    fn write_buffer(&mut self, position: u64, buffer: &mut Buffer) -> Result<()> {
         if self.slot != self.it.node.own() {
             return self.write_at(position, buffer);
         }
-        let request = WriteExport { destination: self.destination, step: Step::Write(position) };
-        write(&self.it, &request, |idle| std::mem::swap(idle, buffer))
+        write(&self.it, &self.request(Step::Write(position)), |idle| std::mem::swap(idle, buffer))
+    }
+
+    fn bypass_cache(&mut self) {
+        self.is_direct = true;
     }
 
     fn sync(&mut self) -> Result<()> {
@@ -169,11 +139,12 @@ impl Sink for Client {
     }
 }
 
-/// `fill` puts the data into the buffer of the previous step.
-fn write(it: &Checkpoints, request: &WriteExport, fill: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
+/// `fill` puts the data into the buffer of an earlier step.
+fn write(it: &Checkpoints, request: &WriteExport, fill: impl FnOnce(&mut Buffer)) -> Result<()> {
     let queue = it.exports.queues.lock().get(&request.destination).cloned();
     let queue = queue.context("the client has disconnected")?;
-    let submitted = queue.lock().submit(request.step, fill, it.node.time(WRITE_TIME));
+    let step = (request.step, request.is_direct);
+    let submitted = queue.lock().submit(step, fill, it.node.time(WRITE_TIME));
     submitted
 }
 
@@ -198,7 +169,7 @@ fn export(it: &Arc<Checkpoints>, request: &ExportJob, slot: u32) -> Result<JobSa
     check_origin(it, job)?;
     let progress = |line| drop(it.exports.progress.lock().insert(destination, line));
     progress("waiting for the job".into());
-    let client = Client { it: it.clone(), slot, destination };
+    let client = Client { it: it.clone(), slot, destination, is_direct: false };
     let mut writer = Writer::create(Box::new(client)).map_err(refusal)?;
     let options = save::Options { audience: Audience::User, requester, stop, reset_connections };
     let saved = save::take(it, job, &mut writer, &mut save::Memo::default(), options, &progress);
@@ -221,7 +192,7 @@ pub(crate) fn register(handle: &Arc<Checkpoints>) {
         Ok(it.exports.progress.lock().get(&destination).cloned())
     });
     handlers.add(handle, |it, request: WriteExport, envelope| {
-        write(it, &request, |buffer| envelope.blob[..].clone_into(buffer)).map_err(refusal)
+        write(it, &request, |buffer| buffer.assign(&envelope.blob)).map_err(refusal)
     });
 }
 

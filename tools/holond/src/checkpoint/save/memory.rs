@@ -4,7 +4,7 @@ use super::room::Room;
 use crate::job_files::Progress;
 use crate::kernel::save::{Frozen, Pages, Saving};
 use anyhow::{anyhow, ensure, Context, Result};
-use holon_checkpoint_file::{Content, Extent, Writer, BUFFER_LEN};
+use holon_checkpoint_file::{Buffer, Content, Extent, Writer, BUFFER_LEN};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
@@ -35,8 +35,9 @@ pub(super) fn save(
     let is_kept = earlier.is_some();
     let earlier = earlier.into_iter().flatten().map(|it| it.extents().collect()).collect();
     let mut copier =
-        Copier { saving, writer, progress, total, rest, all, earlier, buffer: Vec::new() };
+        Copier { saving, writer, progress, total, rest, all, earlier, buffer: Buffer::default() };
     let Some(mut room) = room else {
+        copier.writer.bypass_cache();
         return copier.finish(true).map(|()| (copier.all, None));
     };
     while !room.claim(rest.load(Relaxed)) && copier.step(true)? {}
@@ -46,6 +47,7 @@ pub(super) fn save(
         return Ok((copier.all, saving.thaw()?.then(|| frozen.since.elapsed())));
     }
     let pause = frozen.since.elapsed();
+    copier.writer.bypass_cache();
     // A snapshot that is kept does not shrink as it is read.
     let whole = AtomicU64::new(rest.load(Relaxed));
     let rest = if is_kept { &whole } else { rest };
@@ -91,7 +93,7 @@ struct Copier<'a> {
     all: Vec<Content>,
     earlier: Vec<Vec<Extent>>,
     /// Allocated at its first use, which is normally after the pause.
-    buffer: Vec<u8>,
+    buffer: Buffer,
 }
 
 impl Copier<'_> {
@@ -101,7 +103,7 @@ impl Copier<'_> {
         let state = if is_frozen { " while it is paused" } else { "" };
         let (done, total) = ((self.total - before) >> 20, self.total.div_ceil(1 << 20));
         (self.progress)(format!("saving its memory{state}: {done} of {total} MiB"));
-        self.buffer.resize(self.buffer.len().max(FIRST_BUFFER_LEN), 0);
+        self.buffer.set_len(self.buffer.len().max(FIRST_BUFFER_LEN));
         while len < STEP_LEN {
             let Some(Pages { member, address, bytes, unchanged }) =
                 self.saving.read(&mut self.buffer)?
@@ -122,7 +124,7 @@ impl Copier<'_> {
             len += copied as u64 + unchanged;
             self.rest.store(before.saturating_sub(len), Relaxed);
             if [FIRST_BUFFER_LEN, BUFFER_LEN].contains(&copied) {
-                self.buffer.resize(BUFFER_LEN, 0);
+                self.buffer.set_len(BUFFER_LEN);
             }
         }
         Ok(true)
