@@ -43,6 +43,7 @@ int kpi_address_plug(struct kpi_address *address);
 void kpi_address_set_staying(struct kpi_address *address, bool is_staying);
 u64 kpi_address_mark(struct kpi_address *address);
 bool kpi_address_release_held(struct kpi_address *address, u64 mark);
+void kpi_address_wait_held(struct kpi_address *address, u64 ns);
 void kpi_address_discard_held(struct kpi_address *address);
 void kpi_address_synchronize(void);
 void kpi_address_unload(void);

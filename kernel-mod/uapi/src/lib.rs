@@ -54,7 +54,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (12, 0xfa01_2bb2_d654_b38e),
+            (12, 0x40bb_9f2a_deb7_e482),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -108,8 +108,8 @@ pub const RELEASE: u32 = iow::<Release>(0x7a);
 pub struct Release {
     /// The job's number.
     pub job: u32,
-    /// Must be zero.
-    pub reserved: u32,
+    /// For how long the call first waits if no packet is held. A signal ends that early.
+    pub wait_us: u32,
     /// A [`Freeze::packets`]; 0 for no packet; or `u64::MAX` for all, including future ones.
     pub mark: u64,
 }

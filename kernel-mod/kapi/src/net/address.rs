@@ -154,6 +154,12 @@ impl Address {
         unsafe { raw::kpi_address_release_held(self.0.as_ptr(), mark) }
     }
 
+    /// Sleeps until an outgoing packet is held, a signal arrives, or the time has passed.
+    pub fn wait_held(&self, us: u32) {
+        // SAFETY: a live address.
+        unsafe { raw::kpi_address_wait_held(self.0.as_ptr(), u64::from(us) * 1000) }
+    }
+
     /// Frees the outgoing packets that are held. Does not sleep.
     pub fn discard_held(&self) {
         // SAFETY: a live address.

@@ -263,6 +263,17 @@ bool kpi_address_release_held(struct kpi_address *address, u64 mark)
 	       holon_tcp_collect(address->net, address_is_unacknowledged, NULL, 0);
 }
 
+static bool address_holds_any(struct kpi_address *address)
+{
+	return !address_is_fenced(address) && holon_packets_release(&address->plug.queue, 0);
+}
+
+void kpi_address_wait_held(struct kpi_address *address, u64 ns)
+{
+	wait_event_interruptible_hrtimeout(address->plug.added, address_holds_any(address),
+					   ns_to_ktime(ns));
+}
+
 void kpi_address_discard_held(struct kpi_address *address)
 {
 	holon_packets_discard(&address->plug.queue);

@@ -96,6 +96,7 @@ bool holon_tcp_is_unaccepted(const struct sock *sk);
 struct holon_plug {
 	struct net *net;
 	struct holon_packets queue;
+	wait_queue_head_t added;
 	struct nf_hook_ops hooks[2];
 	bool is_enabled;
 };

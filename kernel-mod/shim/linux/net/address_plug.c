@@ -49,8 +49,11 @@ static unsigned int plug_outgoing(void *data, struct sk_buff *skb,
 	plug_uncharge(skb);
 	/* Only the route has a reference to the interface. */
 	skb->dev = NULL;
-	if (skb_dst_force(skb) && holon_packets_add(&plug->queue, skb, PLUG_BYTES_MAX))
+	if (skb_dst_force(skb) && holon_packets_add(&plug->queue, skb, PLUG_BYTES_MAX)) {
+		if (wq_has_sleeper(&plug->added))
+			wake_up(&plug->added);
 		return NF_STOLEN;
+	}
 	if (!is_synack)
 		return NF_DROP_ERR(-ENOBUFS);
 	kfree_skb(skb);
@@ -65,6 +68,7 @@ static void plug_deliver(struct holon_packets *queue, struct sk_buff *skb)
 void holon_plug_init(struct holon_plug *plug, struct net *net)
 {
 	plug->net = net;
+	init_waitqueue_head(&plug->added);
 	holon_packets_init(&plug->queue, plug_deliver);
 }
 

@@ -164,8 +164,10 @@ pub(super) fn leave(file: &OpenFile, _arg: u64) -> Result<u64> {
 /// [`uapi::RELEASE`].
 pub(super) fn release(_file: &OpenFile, arg: u64) -> Result<u64> {
     let call: uapi::Release = read_arg(arg)?;
-    must_be_zero(&[call.reserved])?;
     let address = job::address_of(JobId(call.job)).filter(|it| it.is_here());
+    if let Some(address) = address.as_ref().filter(|_| call.wait_us != 0) {
+        address.gate.wait_held(call.wait_us);
+    }
     Ok(address.is_some_and(|it| it.gate.release_held(call.mark)).into())
 }
 

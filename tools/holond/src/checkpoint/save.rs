@@ -15,7 +15,7 @@ use crate::cluster::record::checkpoints::LogMark;
 use crate::cluster::record::fit::SavedCpu;
 use crate::cluster::record::JobState;
 use crate::host::time::now_rfc3339;
-use crate::host::{clock, tasks};
+use crate::host::{clock, ipc, mounts, tasks};
 use crate::job::inits;
 use crate::job::lifecycle::{end, lost_memory};
 use crate::job::logs::held_log;
@@ -23,6 +23,7 @@ use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::libraries::save as software;
 use crate::job_files::{carry, kernel_state, ordinary, stubs, Audience, Progress};
+use crate::kernel::blockers::Refusal;
 use crate::kernel::save::{Frozen, PacketMark, Saving};
 use crate::transfer::check::{self, PAUSE};
 use crate::transfer::{gather, ports, terminal};
@@ -31,6 +32,7 @@ use baseline::Baseline;
 use ckpt::stored::Images;
 use holon_api::ProcessId;
 use holon_checkpoint_file::{Commit, Content, Writer};
+use memory::Memory;
 use nix::time::{clock_gettime, ClockId};
 use room::Room;
 use std::os::unix::fs::MetadataExt;
@@ -69,6 +71,11 @@ pub(crate) struct Memo {
     log: appended::Memo,
     baseline: Option<Baseline>,
     saved_ahead: Option<Instant>,
+    /// The process that has stood for the job in the previous freeze.
+    root: Option<ProcessId>,
+    limits: room::Recent,
+    plain_mounts: Option<mounts::Watch>,
+    ipc_tables: Option<ipc::Tables>,
 }
 
 impl Memo {
@@ -137,7 +144,7 @@ fn retry(
         progress("checking its processes".into());
         let job = match memo.is_warm() && !options.reset_connections {
             // The freeze checks the processes too.
-            true => check::of_job(&it.transfers, job, true)?,
+            true => check::again(&it.transfers, job, &mut memo.plain_mounts)?,
             false => check::for_checkpoint(
                 &it.transfers,
                 job,
@@ -184,21 +191,25 @@ impl Attempt<'_> {
         gather::processes(&it.transfers, &self.job, self.options.requester)?;
         self.writer.begin();
         self.save_ahead()?;
-        let room = (!self.options.stop).then(|| Room::of(self.job.init.instance));
+        let room = match self.is_tandem() {
+            true => Some(Room::again(self.job.init.instance, &mut self.memo.limits)),
+            false => (!self.options.stop).then(|| Room::of(self.job.init.instance)),
+        };
         (self.progress)("pausing it".into());
         let (root, frozen) = self.freeze(&saving)?;
         let noted = self.save_frozen(root, &frozen);
         it.jobs.sessions.resume_input(number);
-        let kept_room = room.as_ref().filter(|_| self.is_tandem()).map(Room::unclaimed);
         let finished = self.finish(&saving, &frozen, noted?, room, earlier.as_deref());
-        let (saved, memory) = finished.map_err(|error| match error.is::<Unrestorable>() {
-            true => failed(error).fix("the job keeps running; remove the cause, and try again"),
-            false => failed(error),
-        })?;
-        let Some(room) = kept_room else {
+        let (saved, Memory { all: memory, watch, .. }) =
+            finished.map_err(|error| match error.is::<Unrestorable>() {
+                true => failed(error).fix("the job keeps running; remove the cause, and try again"),
+                false => failed(error),
+            })?;
+        self.memo.root = self.is_tandem().then_some(root);
+        let Some(watch) = watch else {
             return Ok((saved, self.options.stop.then_some(saving)));
         };
-        self.memo.baseline = Some(Baseline::keep(saving, room, memory, frozen.memory_len));
+        self.memo.baseline = Some(Baseline { saving, watch, memory });
         Ok((saved, None))
     }
 
@@ -227,17 +238,26 @@ impl Attempt<'_> {
         carry::save::ahead(&it.files, job, writer, &mut memo.files, options.audience, *progress)?;
         kernel_state::stored::save_ahead(job, writer)?;
         self.job.write_back();
-        self.memo.saved_ahead = self.is_tandem().then(Instant::now);
+        if self.is_tandem() {
+            self.memo.saved_ahead = Some(Instant::now());
+            self.memo.ipc_tables = ipc::within(self.job.init.pid, ipc::Tables::open).ok();
+        }
         Ok(())
     }
 
-    fn freeze(&self, saving: &Saving) -> Result<(ProcessId, Frozen), Blocked> {
-        let Self { it, job, options, .. } = self;
+    fn freeze(&mut self, saving: &Saving) -> Result<(ProcessId, Frozen), Blocked> {
+        let Self { it, job, memo, options, .. } = self;
         // Even if root asks, an exported file is for the job's user.
         let requester = match options.audience {
             Audience::User => job.record.account.uid,
             Audience::Cluster => options.requester,
         };
+        // Listing the processes would delay each reply. The module refuses a root that has exited.
+        if let Some(root) = memo.root.take() {
+            if let Ok(frozen) = try_freeze(job, saving, root, requester)? {
+                return Ok((root, frozen));
+            }
+        }
         freeze(it, job, saving, requester)
     }
 
@@ -260,7 +280,8 @@ impl Attempt<'_> {
         let (memo, audience) = (&mut self.memo.files, self.options.audience);
         let files = carry::save::frozen(&it.files, job, writer, memo, audience, self.progress)?;
         names.check()?;
-        let state_bytes = kernel_state::stored::save(job, writer, audience)?;
+        let tables = self.memo.ipc_tables.as_ref();
+        let state_bytes = kernel_state::stored::save(job, writer, audience, tables)?;
         let software = self.memo.software.used(&it.files, job)?;
         Ok(Noted { job: describe(it, job), clocks, software, files, state_bytes, log })
     }
@@ -318,12 +339,13 @@ impl Attempt<'_> {
         noted: Noted,
         room: Option<Room>,
         earlier: Option<&[Content]>,
-    ) -> Result<(Saved, Vec<Content>)> {
+    ) -> Result<(Saved, Memory)> {
         let Self { it, job, writer, memo, options, progress } = self;
         if options.audience == Audience::User && !job.record.account.is_tenant {
             writer.stop_indexing();
         }
-        let (memory, pause) = memory::save(saving, frozen, room, earlier, writer, *progress)?;
+        let Memory { all: memory, pause, watch } =
+            memory::save(saving, frozen, room, earlier, writer, *progress)?;
         (*progress)("saving its programs and libraries".into());
         let user = (options.audience == Audience::User).then_some(&job.record.account);
         let software = memo.software.store(noted.software, user, writer)?;
@@ -350,7 +372,7 @@ impl Attempt<'_> {
         let total_bytes = total_bytes + files.total_bytes + noted.state_bytes;
         let (log_len, log, packets) = (files.log_len, noted.log, frozen.packets);
         let saved = Saved { commit, pause_us, total_bytes, log_len, log, packets, cpu };
-        Ok((saved, processes.memory))
+        Ok((saved, Memory { all: processes.memory, pause, watch }))
     }
 }
 
@@ -361,14 +383,10 @@ pub(crate) fn freeze(
     saving: &Saving,
     requester: u32,
 ) -> Result<(ProcessId, Frozen), Blocked> {
-    let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
     let began = Instant::now();
     loop {
         let root = check::root_process(&it.transfers, job)?.ok_or_else(changed)?;
-        match saving
-            .freeze(root, requester, writes_to_nfs, job.record.reset_connections)
-            .map_err(failed)?
-        {
+        match try_freeze(job, saving, root, requester)? {
             Ok(frozen) => return Ok((root, frozen)),
             Err(why) if began.elapsed() < it.node.time(check::patience(&why)) => {
                 std::thread::sleep(it.node.time(PAUSE));
@@ -376,6 +394,16 @@ pub(crate) fn freeze(
             Err(why) => return Err(check::refused(&why, root)),
         }
     }
+}
+
+fn try_freeze(
+    job: &Candidate,
+    saving: &Saving,
+    root: ProcessId,
+    requester: u32,
+) -> Result<Result<Frozen, Refusal>, Blocked> {
+    let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
+    saving.freeze(root, requester, writes_to_nfs, job.record.reset_connections).map_err(failed)
 }
 
 /// Saves only the processes of a frozen job. If it `resumes`, it does so as early as possible.
@@ -387,7 +415,7 @@ pub(crate) fn processes(
     progress: Progress<'_>,
 ) -> Result<()> {
     let (clocks, room) = (clocks_of(job)?, resumes.then(|| Room::of(job.init.instance)));
-    let (memory, _) = memory::save(saving, frozen, room, None, writer, progress)?;
+    let memory = memory::save(saving, frozen, room, None, writer, progress)?.all;
     let (manifests, freeze_image) =
         (writer.store_image(&frozen.manifests)?, writer.store_image(&frozen.freeze_image)?);
     writer.section(sections::PROCESSES, &Processes { manifests, freeze_image, memory, clocks })

@@ -4,6 +4,7 @@ use anyhow::{anyhow, ensure, Context, Result};
 use nix::errno::Errno;
 use nix::sched::{setns, CloneFlags};
 use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::ptr::null_mut;
 
@@ -23,6 +24,27 @@ pub(crate) fn within<T: Send>(pid: i32, work: impl FnOnce() -> Result<T> + Send)
     })
 }
 
+/// The lists of the objects in one IPC namespace, which any thread can read. They keep it alive.
+pub(crate) struct Tables([File; 3]);
+
+impl Tables {
+    /// Those of the calling thread's namespace.
+    pub(crate) fn open() -> Result<Self> {
+        let open = |kind: Kind| File::open(kind.table());
+        Ok(Self([open(Kind::Segment)?, open(Kind::Semaphores)?, open(Kind::Queue)?]))
+    }
+
+    /// Whether the namespace has no object now. After an error, it may have some.
+    pub(crate) fn are_empty(&self) -> bool {
+        self.0.iter().all(|table| {
+            let mut bytes = [0; 512];
+            let Ok(len) = table.read_at(&mut bytes, 0) else { return false };
+            // The first line has the names of the columns.
+            bytes[..len].iter().position(|byte| *byte == b'\n').is_some_and(|end| end + 1 == len)
+        })
+    }
+}
+
 /// A kind of System V object.
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
@@ -40,9 +62,13 @@ impl Kind {
         }
     }
 
+    fn table(self) -> String {
+        format!("/proc/sysvipc/{}", self.name())
+    }
+
     /// The IDs in the calling thread's namespace.
     pub(crate) fn ids(self) -> Result<Vec<i32>> {
-        let table = fs::read_to_string(format!("/proc/sysvipc/{}", self.name()))?;
+        let table = fs::read_to_string(self.table())?;
         let ids = table.lines().skip(1).filter_map(|line| line.split_whitespace().nth(1));
         Ok(ids.map(str::parse).collect::<Result<_, _>>()?)
     }
@@ -198,5 +224,26 @@ impl Drop for Anchor {
     fn drop(&mut self) {
         // SAFETY: this value owns the page.
         unsafe { libc::munmap(std::ptr::without_provenance_mut(self.0), PAGE_LEN) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tables_are_empty_only_while_each_has_just_its_heading() -> Result<()> {
+        let tables = Tables([tempfile::tempfile()?, tempfile::tempfile()?, tempfile::tempfile()?]);
+        for table in &tables.0 {
+            assert!(!tables.are_empty());
+            table.write_all_at(b"key id\n", 0)?;
+        }
+        for table in &tables.0 {
+            assert!(tables.are_empty());
+            table.write_all_at(b"0 1\n", 7)?;
+            assert!(!tables.are_empty());
+            table.set_len(7)?;
+        }
+        Ok(())
     }
 }

@@ -3,10 +3,13 @@
 use super::text;
 use anyhow::{Context, Result};
 use nix::mount::{mount, MsFlags};
+use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use procfs::process::MountInfo;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
+use std::fs::File;
 use std::net::{IpAddr, UdpSocket};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
@@ -37,6 +40,22 @@ pub(crate) fn table_of(process: impl std::fmt::Display) -> Result<Vec<MountInfo>
 pub(crate) fn text_of(process: impl std::fmt::Display) -> Result<String> {
     let path = format!("/proc/{process}/mountinfo");
     text::read(&path).context(path)
+}
+
+/// Detects mounts, unmounts and remounts in the namespace of a process, which it keeps alive.
+pub(crate) struct Watch(File);
+
+impl Watch {
+    pub(crate) fn begin(pid: i32) -> Option<Self> {
+        File::open(format!("/proc/{pid}/mountinfo")).ok().map(Self)
+    }
+
+    /// Returns the watch if nothing has changed since its beginning.
+    pub(crate) fn if_unchanged(self) -> Option<Self> {
+        let events =
+            poll(&mut [PollFd::new(self.0.as_fd(), PollFlags::POLLPRI)], PollTimeout::ZERO);
+        (events == Ok(0)).then_some(self)
+    }
 }
 
 pub(crate) fn parse(table: &str) -> Vec<MountInfo> {

@@ -4,12 +4,19 @@
 //! mount tables.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 
 /// Reads a whole file. Invalid bytes in one line do not affect the other lines.
 pub(crate) fn read(path: impl AsRef<Path>) -> io::Result<String> {
-    fs::read(path).map(|bytes| escape_invalid(&bytes))
+    read_bytes(path).map(|bytes| escape_invalid(&bytes))
+}
+
+/// Reads a file in `/proc`. It reports no size, so `fs::read` would begin with several small reads.
+pub(crate) fn read_bytes(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(16 << 10);
+    // `take` also avoids the queries for the size and the position.
+    fs::File::open(path)?.take(u64::MAX).read_to_end(&mut bytes).map(|_| bytes)
 }
 
 fn escape_invalid(bytes: &[u8]) -> String {

@@ -1,7 +1,7 @@
 //! A job that is about to be moved or saved, and the files that its processes use.
 
 use super::blocked::{Blocked, Cause};
-use super::links::{self, SharedNames};
+use super::links::{self, Link, SharedNames};
 use super::ordinary::plan::Plan;
 use crate::cluster::record::JobRecord;
 use crate::host::cgroup;
@@ -25,7 +25,7 @@ pub(crate) struct Candidate {
     /// What it takes along, if it is an ordinary job that leaves with its files.
     pub(crate) plan: Option<Plan>,
     /// The result of [`Self::links`], once it is frozen for the last time.
-    pub(crate) frozen_links: OnceLock<Vec<PathBuf>>,
+    pub(crate) frozen_links: OnceLock<Vec<Link>>,
     /// The result of [`crate::transfer::ports::used_elsewhere`], if its home is to move.
     pub(crate) remote_sockets: HashSet<u64>,
     /// The result of [`super::ordinary::writers::written_elsewhere`], if it has a plan.
@@ -47,10 +47,27 @@ impl Candidate {
 
     /// The links in `/proc` to the files and directories that the job's processes use.
     pub(crate) fn links(&self) -> Result<Vec<PathBuf>, Blocked> {
-        if let Some(links) = self.frozen_links.get() {
-            return Ok(links.clone());
-        }
-        self.pids().map(links::of_processes)
+        self.links_to(|_| true)
+    }
+
+    /// Like [`Self::links`], but without those that are known to lead to no wanted path.
+    pub(super) fn links_to(
+        &self,
+        is_wanted: impl Fn(&Path) -> bool,
+    ) -> Result<Vec<PathBuf>, Blocked> {
+        Ok(self.described_links_to(is_wanted)?.into_iter().map(|link| link.path).collect())
+    }
+
+    /// The same, with their targets if the job is frozen for the last time.
+    pub(super) fn described_links_to(
+        &self,
+        is_wanted: impl Fn(&Path) -> bool,
+    ) -> Result<Vec<Link>, Blocked> {
+        let Some(links) = self.frozen_links.get() else {
+            let all = links::of_processes(self.pids()?);
+            return Ok(all.into_iter().map(|path| Link { path, target: None }).collect());
+        };
+        Ok(links.iter().filter(|it| it.target.as_deref().is_none_or(&is_wanted)).cloned().collect())
     }
 
     /// The host PIDs of its processes on this node, without the init.
@@ -77,7 +94,9 @@ impl Candidate {
 
     /// Lists the links for the last time. The job stays frozen for as long as they are used.
     pub(crate) fn freeze_links(&self) -> Result<(), Blocked> {
-        self.links().map(|links| drop(self.frozen_links.set(links)))
+        let links = links::list(self.pids()?).into_iter().map(Link::resolved);
+        self.frozen_links.get_or_init(|| links.collect());
+        Ok(())
     }
 
     /// Forgets the NFS mounts in which it has no file open, and returns whether there were any.

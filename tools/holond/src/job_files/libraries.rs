@@ -14,7 +14,7 @@ pub(crate) mod survey;
 use super::blocked::{refusal, Blocked, Cause};
 use super::candidate::Candidate;
 use super::digest::FileDigest;
-use super::links::is_deleted;
+use super::links::{is_deleted, Link};
 use super::JobFiles;
 use crate::cluster::record::JobRecord;
 use crate::init::portable::{below, SYSTEM};
@@ -69,13 +69,13 @@ fn is_in_etc(path: &Path) -> bool {
     path.starts_with("/etc")
 }
 
-/// The system files of a job that is portable, or about to be.
-fn find(job: &Candidate) -> Result<Vec<Found>, Blocked> {
+/// The system files of a job that is portable, or about to be, except for the known ones.
+fn find(job: &Candidate, is_known: impl FnMut(&Link) -> bool) -> Result<Vec<Found>, Blocked> {
     let carried =
         [job.carried_paths(), crate::job::namespaces::scratch(&job.record).paths].concat();
     let is_carried = |path: &Path| carried.iter().any(|top| path.starts_with(top));
     let is_system = |path: &Path| is_deleted(path) || is_system_path(path) && !is_carried(path);
-    let mut all = survey::find(job, is_system)?;
+    let mut all = survey::find_unless(job, is_system, is_known)?;
     // The new home would open its own pipe of that name, which other programs may be using.
     if let Some(pipe) = all.iter().find(|it| it.data.file_type().is_fifo()) {
         let why = format!("it has the named pipe {} open", pipe.path.display());
@@ -92,7 +92,7 @@ fn describe(it: &JobFiles, found: Found) -> Result<(UsedFile, File), Blocked> {
 }
 
 fn list(it: &JobFiles, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked> {
-    find(job)?.into_iter().map(|found| describe(it, found)).collect()
+    find(job, |_| false)?.into_iter().map(|found| describe(it, found)).collect()
 }
 
 /// The digests of the files that a node must have to become the job's home.

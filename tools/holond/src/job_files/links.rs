@@ -1,10 +1,13 @@
 //! Lists the links in `/proc` to the files and directories that processes use.
 
 use super::blocked::{Blocked, Cause};
+use crate::host::text;
 use ckpt::object::fs::{may_be_copied, DELETED_SUFFIX};
 use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
 use std::collections::HashSet;
+use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -47,34 +50,61 @@ pub(crate) fn is_replaced(path: &Path, file: &File) -> bool {
         && fstatfs(file).is_ok_and(|it| it.filesystem_type() != TMPFS_MAGIC)
 }
 
+/// A link in `/proc` to a file or directory that a process uses.
+#[derive(Clone)]
+pub(crate) struct Link {
+    pub(crate) path: PathBuf,
+    /// The path that it has led to, if that is known.
+    pub(crate) target: Option<PathBuf>,
+}
+
+impl Link {
+    /// Reads the target, unless that is known.
+    pub(super) fn resolved(self) -> Self {
+        Self { target: self.target.or_else(|| fs::read_link(&self.path).ok()), ..self }
+    }
+}
+
 /// A named file that has private mappings appears for only one of them. Each library has about five
 /// in every process, and several steps follow all links while the job is frozen.
 pub(crate) fn of_processes(pids: impl Iterator<Item = i32>) -> Vec<PathBuf> {
+    list(pids).into_iter().map(|link| link.path).collect()
+}
+
+/// Like [`of_processes`], with the targets that are known without a further system call.
+pub(super) fn list(pids: impl Iterator<Item = i32>) -> Vec<Link> {
     let (mut links, mut mapped) = (Vec::new(), HashSet::new());
     for pid in pids {
         let path = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
-        let maps = fs::read(path("maps")).unwrap_or_default();
-        let names = maps.split(|byte| *byte == b'\n').filter_map(|it| link_name(it, &mut mapped));
-        links.extend(names.map(|name| path(&name)));
-        links.extend(fs::read_dir(path("fd")).into_iter().flatten().flatten().map(|it| it.path()));
-        links.extend(["exe", "cwd"].map(path));
+        let maps = text::read_bytes(path("maps")).unwrap_or_default();
+        let names = maps.split(|byte| *byte == b'\n').filter_map(|it| mapping(it, &mut mapped));
+        links.extend(names.map(|(name, target)| Link { path: path(&name), target }));
+        let open = fs::read_dir(path("fd")).into_iter().flatten().flatten().map(|it| it.path());
+        links.extend(open.chain(["exe", "cwd"].map(path)).map(|path| Link { path, target: None }));
     }
     links
 }
 
-/// The link for a line of `maps`, unless it has no file or repeats one in `mapped`.
-fn link_name(line: &[u8], mapped: &mut HashSet<Vec<u8>>) -> Option<String> {
+/// The link for a line of `maps` and its target, unless it has no file or repeats one in `mapped`.
+fn mapping(line: &[u8], mapped: &mut HashSet<Vec<u8>>) -> Option<(String, Option<PathBuf>)> {
     let mut fields = line.splitn(4, |byte| *byte == b' ');
     // The last field has the device, the inode number and the path.
     let (range, permissions, file) = (fields.next()?, fields.next()?, fields.nth(1)?);
     let is_plain = permissions.ends_with(b"p") && !file.ends_with(DELETED_SUFFIX);
-    if file.starts_with(b"00:00 ") || is_plain && !mapped.insert(file.to_vec()) {
+    if file.starts_with(b"00:00 ") || is_plain && mapped.contains(file) {
         return None;
     }
+    mapped.extend(is_plain.then(|| file.to_vec()));
     let (start, end) = std::str::from_utf8(range).ok()?.split_once('-')?;
     // `map_files` accepts no leading zeros.
     let [start, end] = [start, end].map(|it| u64::from_str_radix(it, 16).ok());
-    Some(format!("map_files/{:x}-{:x}", start?, end?))
+    let name = file.splitn(3, |byte| *byte == b' ').nth(2).map(<[u8]>::trim_ascii_start);
+    // The kernel escapes a newline with a backslash, but leaves a backslash as it is.
+    let target = name.filter(|it| is_plain && it.starts_with(b"/") && !it.contains(&b'\\'));
+    Some((
+        format!("map_files/{:x}-{:x}", start?, end?),
+        target.map(|it| OsStr::from_bytes(it).into()),
+    ))
 }
 
 #[cfg(test)]
@@ -116,8 +146,23 @@ mod tests {
             "00404000-00405000 rw-s 00000000 00:01 0    /SYSV00000000 (deleted)",
         ];
         let mut mapped = HashSet::new();
-        let names = maps.iter().filter_map(|line| link_name(line.as_bytes(), &mut mapped));
+        let names = maps.iter().filter_map(|line| mapping(line.as_bytes(), &mut mapped));
         let ranges = ["400000-401000", "402000-403000", "404000-405000"];
+        let names = names.map(|(name, _)| name);
         assert_eq!(Vec::from_iter(names), ranges.map(|it| format!("map_files/{it}")));
+    }
+
+    #[test]
+    fn a_target_is_taken_from_the_maps_only_if_it_is_unambiguous() {
+        for (rest, target) in [
+            ("r--p 00000000 fe:01 7    /usr/bin/a b ", Some("/usr/bin/a b ")),
+            ("r--p 00000000 fe:01 7    /usr/bin/a\\012b", None),
+            ("r--p 00000000 fe:01 7    /usr/bin/a (deleted)", None),
+            ("rw-s 00000000 00:01 7    [anon_shmem:/a]", None),
+            ("r--p 00000000 00:0e 7    anon_inode:[a]", None),
+        ] {
+            let found = mapping(format!("1000-2000 {rest}").as_bytes(), &mut HashSet::new());
+            assert_eq!(found.map(|it| it.1), Some(target.map(PathBuf::from)), "{rest}");
+        }
     }
 }

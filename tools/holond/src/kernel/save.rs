@@ -8,7 +8,7 @@ use anyhow::{anyhow, Context, Result};
 use holon_api::ProcessId;
 use holon_uapi::save as uapi;
 use nix::errno::Errno;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
 /// A checkpoint in progress. The job resumes when this is dropped, or when the daemon dies.
@@ -36,17 +36,18 @@ impl PacketMark {
 impl Device {
     /// Sends the held packets of a job, if its address is on this node.
     pub(crate) fn release_packets(&self, job: u32, upto: PacketMark) -> nix::Result<()> {
-        self.release_before(job, upto).map(drop)
+        self.release_before(job, upto, Duration::ZERO).map(drop)
     }
 
     /// Whether any packet of a job waits for a checkpoint or, after [`PacketMark::END`], for its
-    /// acknowledgement.
-    pub(crate) fn has_held_packets(&self, job: u32) -> bool {
-        self.release_before(job, PacketMark::default()) == Ok(true)
+    /// acknowledgement. The call waits at most for `time` until one is held.
+    pub(crate) fn has_held_packets(&self, job: u32, time: Duration) -> bool {
+        self.release_before(job, PacketMark::default(), time) == Ok(true)
     }
 
-    fn release_before(&self, job: u32, PacketMark(mark): PacketMark) -> nix::Result<bool> {
-        let mut call = uapi::Release { job, reserved: 0, mark };
+    fn release_before(&self, job: u32, upto: PacketMark, wait: Duration) -> nix::Result<bool> {
+        let wait_us = u32::try_from(wait.as_micros()).unwrap_or(u32::MAX);
+        let mut call = uapi::Release { job, wait_us, mark: upto.0 };
         ioctl_record(self.as_fd(), uapi::RELEASE, &mut call).map(|others| others != 0)
     }
 }
@@ -133,16 +134,22 @@ impl Saving {
         ioctl_record(self.0.as_fd(), uapi::LEAVE, &mut ()).map(drop).context("cannot stop it")
     }
 
-    /// Frees the snapshot, or ends the freeze. All further calls fail.
-    pub(crate) fn discard(&self) {
-        let _ = ioctl_record(self.0.as_fd(), uapi::END, &mut ());
+    /// Returns a function with which another thread can free the snapshot, or end the freeze. All
+    /// further calls then fail.
+    pub(crate) fn discarder(&self) -> Result<impl FnOnce() + Send + 'static> {
+        let device = self.0.as_fd().try_clone_to_owned()?;
+        Ok(move || discard(device.as_fd()))
     }
+}
+
+fn discard(device: BorrowedFd<'_>) {
+    let _ = ioctl_record(device, uapi::END, &mut ());
 }
 
 impl Drop for Saving {
     fn drop(&mut self) {
         // Closing the file is not enough while a child that is about to exec still shares it.
-        self.discard();
+        discard(self.0.as_fd());
     }
 }
 

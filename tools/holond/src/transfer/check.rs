@@ -54,6 +54,30 @@ pub(crate) fn add_plan(it: &Transfers, job: &mut Candidate) -> Result<(), Blocke
 }
 
 pub(crate) fn of_job(it: &Transfers, job: u32, takes_files: bool) -> Result<Candidate, Blocked> {
+    let mut candidate = of_record(it, job, takes_files)?;
+    add_mounts(&mut candidate).map(|_| candidate)
+}
+
+/// Like [`of_job`], for a run that is checked again and again. `plain` exists for as long as the
+/// job is known to have no mount of its own and none of NFS.
+pub(crate) fn again(
+    it: &Transfers,
+    job: u32,
+    plain: &mut Option<mounts::Watch>,
+) -> Result<Candidate, Blocked> {
+    let mut candidate = of_record(it, job, true)?;
+    let is_portable = matches!(candidate.record.files, Location::Portable | Location::Carried(_));
+    *plain = plain.take().filter(|_| is_portable).and_then(mounts::Watch::if_unchanged);
+    if plain.is_none() {
+        // It begins first, so that it misses no change.
+        let watch = mounts::Watch::begin(candidate.init.pid);
+        let has_nfs = add_mounts(&mut candidate)?;
+        *plain = watch.filter(|_| is_portable && !has_nfs);
+    }
+    Ok(candidate)
+}
+
+fn of_record(it: &Transfers, job: u32, takes_files: bool) -> Result<Candidate, Blocked> {
     let refuse = |why: &str| Blocked::new(Cause::Job, why);
     let runs = |state| matches!(state, JobState::Running | JobState::Finishing);
     let record = it.cluster.job(job).filter(|r| r.home == it.node.own() && runs(r.state));
@@ -83,29 +107,36 @@ pub(crate) fn of_job(it: &Transfers, job: u32, takes_files: bool) -> Result<Cand
         return Err(refuse("its home is already moving"));
     }
     let device = it.node.device.clone().ok_or_else(|| refuse(&it.node.module_problem))?;
-    let mut nfs = mounts::nfs_of(init.pid).map_err(|error| Blocked::new(Cause::Job, error))?;
-    // The bind mount of a carried directory that is on NFS is replaced by a copy.
-    nfs.retain(|nfs| !record.carried.iter().any(|it| it.path() == nfs.path()));
-    let mut candidate = Candidate {
+    Ok(Candidate {
         record,
         init,
         device,
-        nfs,
+        nfs: Vec::new(),
         plan: None,
         frozen_links: OnceLock::new(),
         remote_sockets: HashSet::new(),
         written_elsewhere: Vec::new(),
         written: Vec::new(),
-    };
+    })
+}
+
+/// Checks the job's mounts, and adds those of NFS that it needs. Returns whether it sees any.
+fn add_mounts(candidate: &mut Candidate) -> Result<bool, Blocked> {
+    let mut nfs =
+        mounts::nfs_of(candidate.init.pid).map_err(|error| Blocked::new(Cause::Job, error))?;
+    let has_nfs = !nfs.is_empty();
+    // The bind mount of a carried directory that is on NFS is replaced by a copy.
+    nfs.retain(|nfs| !candidate.record.carried.iter().any(|it| it.path() == nfs.path()));
+    candidate.nfs = nfs;
     if candidate.record.uses_home_disk() {
         candidate.nfs.retain(|it| !it.is_served_here());
     }
-    has_no_own_mount(&candidate).map_err(|error| Blocked::new(Cause::Job, error))?;
+    has_no_own_mount(candidate).map_err(|error| Blocked::new(Cause::Job, error))?;
     if candidate.record.files == Location::Local {
         // It sees all mounts of its home, but can open no further file while it is displaced.
         candidate.drop_unused_nfs()?;
     }
-    Ok(candidate)
+    Ok(has_nfs)
 }
 
 /// Checks that a job without a log consists only of what its command or its logins have left
@@ -135,7 +166,7 @@ fn has_no_own_mount(job: &Candidate) -> anyhow::Result<()> {
     let known = match job.record.files {
         Location::Portable | Location::Carried(_) => {
             let known = text::read(below(&job.root(), MOUNT_TABLE))?;
-            // A tandem job is checked before each of its replies.
+            // A tandem job with NFS mounts is checked before each of its replies.
             if mount_ids(&known).eq(mount_ids(&mounts::text_of(job.init.pid)?)) {
                 return Ok(());
             }

@@ -30,7 +30,7 @@ const RETRY_TIME: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 3;
 /// The longest pause after a slow checkpoint, in intervals.
 const REST_INTERVALS_MAX: u32 = 10;
-/// How often a tandem job is checked for output.
+/// How often the log of a tandem job is checked for output. A packet ends the wait at once.
 const POLL_TIME: Duration = Duration::from_millis(4);
 /// The same if it has no address, so that no reply can be waiting. Each check preempts the job.
 const LOG_POLL_TIME: Duration = Duration::from_millis(50);
@@ -137,13 +137,16 @@ fn epoch(it: &Checkpoints, record: &JobRecord) {
     });
     // Without output, nobody can observe how much a takeover would repeat.
     let may_rest = |now: JobRecord| failures > 1 || !held::is_waiting(&it.node, &now);
-    let poll = if record.addresses.is_empty() { LOG_POLL_TIME } else { POLL_TIME };
+    let poll = it.node.time(if record.addresses.is_empty() { LOG_POLL_TIME } else { POLL_TIME });
     let mut announcement = Some(Timer::after(it.node.time(ANNOUNCE_TIME)));
     while !next.is_due() && running(it, job).is_ok_and(may_rest) {
         if announcement.take_if(|timer| timer.is_due()).is_some() {
             commit::announce(&it.cluster, running(it, job).ok());
         }
-        std::thread::sleep(it.node.time(poll));
+        match failures > 1 {
+            true => std::thread::sleep(poll),
+            false => held::wait_for_packet(&it.node, record, poll),
+        }
     }
 }
 

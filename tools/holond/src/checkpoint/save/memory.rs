@@ -1,24 +1,31 @@
 //! Saves the private memory of a frozen job, and decides when the job resumes.
 
-use super::room::Room;
+use super::room::{Room, Watch};
 use crate::job_files::Progress;
 use crate::kernel::save::{Frozen, Pages, Saving};
 use anyhow::{anyhow, ensure, Context, Result};
 use holon_checkpoint_file::{Buffer, Content, Extent, Writer, BUFFER_LEN};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The buffer grows once it has been filled. Clearing a large one would delay a small increment.
 const FIRST_BUFFER_LEN: usize = 64 << 10;
 /// After how many bytes the progress is reported, and a frozen job may resume.
 const STEP_LEN: u64 = 16 << 20;
-/// How often the free memory is checked while a snapshot exists. The kernel's events come only
-/// when a limit has been hit.
-const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the memory of each process, and for how long the job was paused. It resumes as soon as a
-/// copy of the unread rest fits into `room`. Without that, it stays frozen.
+/// The result of [`save`].
+pub(super) struct Memory {
+    /// The pages of each process.
+    pub(super) all: Vec<Content>,
+    /// For how long the job was paused, unless it still is.
+    pub(super) pause: Option<Duration>,
+    /// Exists if the module has kept a snapshot of all pages.
+    pub(super) watch: Option<Watch>,
+}
+
+/// The job resumes as soon as a copy of the unread rest fits into `room`. Without that, it stays
+/// frozen.
 ///
 /// If `saving` tracks changes, `earlier` has the memory in the checkpoint that it compares with.
 pub(super) fn save(
@@ -28,59 +35,37 @@ pub(super) fn save(
     earlier: Option<&[Content]>,
     writer: &mut Writer,
     progress: Progress<'_>,
-) -> Result<(Vec<Content>, Option<Duration>)> {
+) -> Result<Memory> {
     let members = ckpt::tree::parts(&frozen.manifests).map_err(|error| anyhow!("{error}"))?.len();
     let (all, total) = (vec![Content::default(); members], frozen.memory_len);
-    let rest = &AtomicU64::new(total);
+    let rest = &Arc::new(AtomicU64::new(total));
     let is_kept = earlier.is_some();
     let earlier = earlier.into_iter().flatten().map(|it| it.extents().collect()).collect();
     let mut copier =
         Copier { saving, writer, progress, total, rest, all, earlier, buffer: Buffer::default() };
     let Some(mut room) = room else {
         copier.writer.bypass_cache();
-        return copier.finish(true).map(|()| (copier.all, None));
+        return copier.finish(true).map(|()| Memory { all: copier.all, pause: None, watch: None });
     };
     while !room.claim(rest.load(Relaxed)) && copier.step(true)? {}
     if !saving.thaw()? {
         drop(room);
         copier.finish(true)?;
-        return Ok((copier.all, saving.thaw()?.then(|| frozen.since.elapsed())));
+        let pause = saving.thaw()?.then(|| frozen.since.elapsed());
+        return Ok(Memory { all: copier.all, pause, watch: None });
     }
-    let pause = frozen.since.elapsed();
+    let (pause, len) = (Some(frozen.since.elapsed()), rest.load(Relaxed));
     copier.writer.bypass_cache();
     // A snapshot that is kept does not shrink as it is read.
-    let whole = AtomicU64::new(rest.load(Relaxed));
-    let rest = if is_kept { &whole } else { rest };
-    std::thread::scope(|scope| {
-        let (copying, ended) = mpsc::channel();
-        let watcher = std::thread::Builder::new()
-            .spawn_scoped(scope, move || watch(saving, room, rest, &ended))?;
-        let copied = copier.finish(false);
-        drop(copying);
-        ensure!(
-            matches!(watcher.join(), Ok(true)),
-            "memory has become short while it was being saved, so its snapshot was given up"
-        );
-        copied
-    })?;
-    Ok((copier.all, Some(pause)))
-}
-
-/// Discards the snapshot and returns `false` if memory becomes short. This has a thread of its own,
-/// because a write of the checkpoint can block for long.
-pub(super) fn watch(
-    saving: &Saving,
-    mut room: Room,
-    rest: &AtomicU64,
-    ended: &Receiver<()>,
-) -> bool {
-    while ended.recv_timeout(WATCH_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        if !room.keep(rest.load(Relaxed)) {
-            saving.discard();
-            return false;
-        }
-    }
-    true
+    let size = if is_kept { Arc::new(len.into()) } else { rest.clone() };
+    let watch = Watch::begin(room, size, Box::new(saving.discarder()?))?;
+    let copied = copier.finish(false);
+    ensure!(
+        watch.is_intact(),
+        "memory has become short while it was being saved, so its snapshot was given up"
+    );
+    let watch = Some(watch).filter(|_| is_kept && len == total);
+    copied.map(|()| Memory { all: copier.all, pause, watch })
 }
 
 struct Copier<'a> {

@@ -4,13 +4,28 @@
 //! kernel cannot reclaim the snapshot, so without enough room the OOM killer would hit the job.
 
 use crate::host::cgroup::{self, Instance};
+use crate::host::tasks;
+use anyhow::{ensure, Result};
+use parking_lot::Mutex;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// The unread bytes of all snapshots on this node.
 static RESERVED: AtomicU64 = AtomicU64::new(0);
+
+/// For how long a tandem job's limits are not read again. One snapshot can last as long.
+const LIMITS_TIME: Duration = Duration::from_secs(1);
+/// How often the free memory is checked while a snapshot exists. The kernel's events come only
+/// when a limit has been hit.
+const WATCH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The limits of one run of a job, and when they were read.
+#[derive(Default)]
+pub(super) struct Recent(Option<(Instant, Vec<(PathBuf, u64)>)>);
 
 /// The memory that a job could still use, and the part of it that is set aside for its snapshot.
 pub(super) struct Room {
@@ -28,9 +43,11 @@ impl Room {
         Self { limits, reserved: 0 }
     }
 
-    /// The same room, for another snapshot.
-    pub(super) fn unclaimed(&self) -> Self {
-        Self { limits: self.limits.clone(), reserved: 0 }
+    /// Like [`Self::of`], but takes the limits from `recent` for up to [`LIMITS_TIME`].
+    pub(super) fn again(instance: Instance, recent: &mut Recent) -> Self {
+        recent.0.take_if(|(read, _)| read.elapsed() >= LIMITS_TIME);
+        let read = || (Instant::now(), Self::of(instance).limits.clone());
+        Self { limits: recent.0.get_or_insert_with(read).1.clone(), reserved: 0 }
     }
 
     /// Sets `len` bytes aside, if the job then has a quarter of its room left to grow in.
@@ -71,6 +88,46 @@ impl Room {
 impl Drop for Room {
     fn drop(&mut self) {
         self.reserve(0);
+    }
+}
+
+/// Keeps the room of a snapshot, and discards the snapshot if memory becomes short. This has a
+/// thread of its own, because a write of the checkpoint can block for long.
+pub(super) struct Watch(Arc<Mutex<Option<(Room, Discard)>>>);
+
+type Discard = Box<dyn FnOnce() + Send>;
+
+impl Watch {
+    /// `rest` is the present size of the snapshot.
+    pub(super) fn begin(room: Room, rest: Arc<AtomicU64>, discard: Discard) -> Result<Self> {
+        let this = Self(Arc::new(Mutex::new(Some((room, discard)))));
+        let shared = this.0.clone();
+        let watch = move || loop {
+            std::thread::sleep(WATCH_INTERVAL);
+            let mut watched = shared.lock();
+            if !watched.as_mut().is_some_and(|(room, _)| room.keep(rest.load(Ordering::Relaxed))) {
+                return watched.take().into_iter().for_each(|(_room, discard)| discard());
+            }
+        };
+        ensure!(tasks::spawn(watch), "cannot create a thread");
+        Ok(this)
+    }
+
+    /// Whether the snapshot still exists.
+    pub(super) fn is_intact(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    /// Returns whether the snapshot still exists. If so, it will not be discarded any more.
+    pub(super) fn end(self) -> bool {
+        self.0.lock().take().is_some()
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        // The thread finds out at its next check, which saves waking it.
+        *self.0.lock() = None;
     }
 }
 
@@ -117,5 +174,18 @@ mod tests {
         write("memory.stat", "anon 990\n");
         write("memory.current", "990\n");
         assert!(!first.keep(200));
+        // A test of its own would disturb the reservations above.
+        drop((first, second));
+        for len in [200, 8] {
+            let (discarded, news) = std::sync::mpsc::channel();
+            let (room, rest) = (Room { limits: limits.clone(), reserved: 0 }, Arc::new(len.into()));
+            let discard = Box::new(move || discarded.send(()).expect("awaited"));
+            let watch = Watch::begin(room, rest, discard).expect("a thread");
+            if len == 200 {
+                assert!(news.recv().is_ok() && !watch.is_intact() && !watch.end());
+            } else {
+                assert!(watch.is_intact() && watch.end() && news.recv().is_err());
+            }
+        }
     }
 }

@@ -9,13 +9,27 @@ use crate::host::time::{age, now_rfc3339};
 use crate::job::Jobs;
 use crate::kernel::save::PacketMark;
 use crate::node::Node;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long a job keeps its address after its exit, while its last packets are unacknowledged.
 const LINGER_TIME: Duration = Duration::from_secs(10);
 
 fn has_packets(node: &Node, job: &JobRecord) -> bool {
-    job.checkpoints.tandem && node.device.as_ref().is_some_and(|it| it.has_held_packets(job.job))
+    has_packets_within(node, job, Duration::ZERO)
+}
+
+fn has_packets_within(node: &Node, job: &JobRecord, time: Duration) -> bool {
+    let device = node.device.as_ref().filter(|_| job.checkpoints.tandem);
+    device.is_some_and(|it| it.has_held_packets(job.job, time))
+}
+
+/// Sleeps for `time`, or until a packet of a job of this home waits for a checkpoint.
+pub(crate) fn wait_for_packet(node: &Node, job: &JobRecord, time: Duration) {
+    let began = Instant::now();
+    if !has_packets_within(node, job, time) {
+        // The module waits only for a job whose address is here.
+        std::thread::sleep(time.saturating_sub(began.elapsed()));
+    }
 }
 
 /// Whether a job of this home has output that waits for a checkpoint.

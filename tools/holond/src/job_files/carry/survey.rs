@@ -9,6 +9,7 @@ use crate::job_files::blocked::Blocked;
 use crate::job_files::candidate::Candidate;
 use crate::job_files::copy::scan::{Inode, Scan};
 use crate::job_files::copy::walk::Tree;
+use crate::job_files::links::Link;
 use crate::job_files::ordinary::plan::{self, Plan};
 use crate::job_files::JobFiles;
 use anyhow::{Context, Result};
@@ -101,10 +102,10 @@ impl<'a> Pass<'a> {
 }
 
 /// The files that a frozen job has mapped, or `None` if it may have asynchronous writes in flight.
-fn mapped(links: &[PathBuf]) -> Option<HashSet<Inode>> {
+fn mapped(links: &[Link]) -> Option<HashSet<Inode>> {
     let mut all = HashSet::new();
-    for link in links {
-        let Ok(target) = fs::read_link(link) else { continue };
+    for Link { path: link, target } in links {
+        let Some(target) = target else { continue };
         if matches!(target.to_str(), Some("anon_inode:[io_uring]" | "/[aio] (deleted)")) {
             return None;
         }

@@ -5,6 +5,7 @@ use super::rebuild::{Place, Rebuild};
 use super::survey::{self, Survey};
 use super::system_v;
 use crate::cluster::table::store::STATE_DIR;
+use crate::host::ipc;
 use crate::host::rights::as_user;
 use crate::host::users::Account;
 use crate::job::init_handle::InitHandle;
@@ -47,12 +48,17 @@ pub(crate) fn save_ahead(job: &Candidate, writer: &mut Writer) -> Result<(), Blo
     Ok(())
 }
 
-/// The job must be frozen. Returns the size of the content.
+/// The job must be frozen. Returns the size of the content. With the `tables` of its namespace, a
+/// job that has no state takes less time.
 pub(crate) fn save(
     job: &Candidate,
     writer: &mut Writer,
     audience: Audience,
+    tables: Option<&ipc::Tables>,
 ) -> Result<u64, Blocked> {
+    if tables.is_some_and(|tables| survey::is_empty(job, tables)) {
+        return Ok(0);
+    }
     let (mut survey, account) = (survey::of(job, true)?, &job.record.account);
     if audience == Audience::User && account.uid != 0 {
         check_readable(&mut survey, account).map_err(|error| {

@@ -52,7 +52,7 @@ struct Used {
 
 /// Unless the job `is_frozen`, this finds only what is worth copying ahead.
 pub(super) fn of(job: &Candidate, is_frozen: bool) -> Result<Survey, Blocked> {
-    let (place, links) = (Place::new(job.init.pid, &job.record.account), job.links()?);
+    let (place, links) = (Place::new(job.init.pid, &job.record.account), job.links_to(is_unnamed)?);
     let mut survey = place.and_then(|place| take(&place, &links, is_frozen)).map_err(|error| {
         Blocked::new(Cause::Job, error).fix("try again when the job has released that")
     })?;
@@ -64,6 +64,15 @@ pub(super) fn of(job: &Candidate, is_frozen: bool) -> Result<Survey, Blocked> {
         }
     }
     Ok(survey)
+}
+
+/// Whether a frozen job is sure to have no state. This costs much less than a survey.
+pub(super) fn is_empty(job: &Candidate, tables: &ipc::Tables) -> bool {
+    job.links_to(is_unnamed).is_ok_and(|links| links.is_empty()) && tables.are_empty()
+}
+
+fn is_unnamed(path: &Path) -> bool {
+    is_deleted(path) && !path.starts_with("/proc")
 }
 
 fn take(place: &Place, links: &[PathBuf], is_frozen: bool) -> Result<Survey> {
@@ -135,8 +144,7 @@ fn used_files(links: &[PathBuf]) -> Result<BTreeMap<(u64, u64, u64), Used>> {
     let mut found = BTreeMap::new();
     for link in links {
         // While the job runs, the process or its file may be gone.
-        let is_wanted = |it: &Path| is_deleted(it) && !it.starts_with("/proc");
-        let Some((path, pinned)) = pin(link, is_wanted) else { continue };
+        let Some((path, pinned)) = pin(link, is_unnamed) else { continue };
         let Some(data) = pinned.metadata().ok().filter(Metadata::is_file) else { continue };
         // The mode of the link shows that of the open file.
         let is_written = !link.ends_with("exe")

@@ -7,13 +7,15 @@ use crate::host::rights;
 use crate::host::users::Account;
 use crate::job_files::blocked::Blocked;
 use crate::job_files::candidate::{open_regular, Candidate};
+use crate::job_files::links::Link;
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Context, Result};
 use holon_api::arg::Arg;
 use holon_checkpoint_file::{Content, Writer};
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
-use std::fs::File;
+use std::collections::{btree_map, BTreeMap, HashMap};
+use std::ffi::OsString;
+use std::fs::{File, Metadata};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -43,10 +45,31 @@ pub(crate) struct SystemFile {
 }
 
 /// The path, device, inode number, size and ctime of a file.
-type Version = (PathBuf, [u64; 3], [i64; 2]);
+type Version = (OsString, [u64; 3], [i64; 2]);
+
+fn version_of(path: PathBuf, data: &Metadata) -> Version {
+    (path.into(), [data.dev(), data.ino(), data.len()], [data.ctime(), data.ctime_nsec()])
+}
+
+/// Moves the file behind a link from `previous` to `all` if it is unchanged, which takes only one
+/// system call. Returns whether `all` has it.
+fn take_unchanged(
+    link: &Link,
+    previous: &mut HashMap<Version, SystemFile>,
+    all: &mut BTreeMap<Version, Entry>,
+) -> bool {
+    if previous.is_empty() && all.is_empty() {
+        return false;
+    }
+    let Some(path) = link.target.clone() else { return false };
+    let Ok(version) = link.path.metadata().map(|it| version_of(path, &it)) else { return false };
+    let Some(stored) = previous.remove(&version) else { return all.contains_key(&version) };
+    all.insert(version, Entry::Unchanged(stored));
+    true
+}
 
 /// The files of a frozen job.
-pub(crate) struct Used(Vec<(Version, Entry)>);
+pub(crate) struct Used(BTreeMap<Version, Entry>);
 
 enum Entry {
     Unchanged(SystemFile),
@@ -72,16 +95,16 @@ impl Memo {
     }
 
     pub(crate) fn used(&mut self, it: &JobFiles, job: &Candidate) -> Result<Used, Blocked> {
-        let (mut previous, mut all) = (std::mem::take(&mut self.previous), Vec::new());
-        for found in super::find(job)? {
-            let (path, data) = (found.path.clone(), &found.data);
-            let version =
-                (path, [data.dev(), data.ino(), data.len()], [data.ctime(), data.ctime_nsec()]);
-            let entry = match previous.remove(&version) {
-                Some(stored) => Entry::Unchanged(stored),
-                None => Entry::New(super::describe(it, found)?),
-            };
-            all.push((version, entry));
+        let (mut previous, mut all) = (std::mem::take(&mut self.previous), BTreeMap::new());
+        for found in super::find(job, |link| take_unchanged(link, &mut previous, &mut all))? {
+            let version = version_of(found.path.clone(), &found.data);
+            if let btree_map::Entry::Vacant(place) = all.entry(version) {
+                let entry = match previous.remove(place.key()) {
+                    Some(stored) => Entry::Unchanged(stored),
+                    None => Entry::New(super::describe(it, found)?),
+                };
+                place.insert(entry);
+            }
         }
         Ok(Used(all))
     }
@@ -147,4 +170,32 @@ fn copy(file: &File, [high, low]: [u64; 2], writer: &mut Writer) -> Result<Conte
     let hash = (u128::from(high) << 64) | u128::from(low);
     ensure!(hasher.digest128() == hash, "it has changed since the job was paused");
     Ok(content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job_files::candidate::link_to;
+    use std::io::Write;
+
+    #[test]
+    fn a_file_is_taken_for_unchanged_only_with_its_old_name_and_content() -> Result<()> {
+        let mut file = tempfile::NamedTempFile::new()?;
+        let (path, link) = (file.path().to_owned(), link_to(file.as_file()));
+        let version = version_of(path.clone(), &path.metadata()?);
+        let stored = r#"{"path": "/a", "inode": 1, "born_ns": 1, "mode": 0, "uid": 0, "gid": 0,
+            "hash": [1, 1], "content": null}"#;
+        let previous = HashMap::from([(version, serde_json::from_str::<SystemFile>(stored)?)]);
+        let taken = |target: Option<PathBuf>| {
+            let link = Link { path: link.clone(), target };
+            let (mut previous, mut all) = (previous.clone(), BTreeMap::new());
+            ([(); 2].map(|()| take_unchanged(&link, &mut previous, &mut all)), all.len())
+        };
+        assert_eq!(taken(Some(path.clone())), ([true; 2], 1));
+        assert_eq!(taken(Some(path.with_extension("renamed"))), ([false; 2], 0));
+        assert_eq!(taken(None), ([false; 2], 0));
+        file.write_all(b"more")?;
+        assert_eq!(taken(Some(path)), ([false; 2], 0));
+        Ok(())
+    }
 }

@@ -4,7 +4,7 @@ use super::identity::Identity;
 use crate::job_files::blocked::Blocked;
 use crate::job_files::candidate::{link_to, open_regular, pin, Candidate};
 use crate::job_files::digest::{path_of, Cache, FileDigest};
-use crate::job_files::links::{is_deleted, is_replaced};
+use crate::job_files::links::{is_deleted, is_replaced, Link};
 use holon_api::arg::Arg;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -96,9 +96,20 @@ pub(crate) fn find(
     job: &Candidate,
     is_wanted: impl Fn(&Path) -> bool,
 ) -> Result<Vec<Found>, Blocked> {
+    find_unless(job, is_wanted, |_| false)
+}
+
+/// Like [`find`], without the files behind the links for which `is_known` holds.
+pub(super) fn find_unless(
+    job: &Candidate,
+    is_wanted: impl Fn(&Path) -> bool,
+    mut is_known: impl FnMut(&Link) -> bool,
+) -> Result<Vec<Found>, Blocked> {
     let nfs: Vec<PathBuf> = job.nfs.iter().map(|mount| mount.path()).collect();
     let is_local = |path: &Path| path.is_absolute() && !nfs.iter().any(|top| path.starts_with(top));
-    Ok(behind(&job.links()?, |path| is_local(path) && is_wanted(path)))
+    let is_wanted = |path: &Path| is_local(path) && is_wanted(path);
+    let new = job.described_links_to(is_wanted)?.into_iter().filter(|link| !is_known(link));
+    Ok(behind(&Vec::from_iter(new.map(|link| link.path)), is_wanted))
 }
 
 fn behind(links: &[PathBuf], is_wanted: impl Fn(&Path) -> bool) -> Vec<Found> {

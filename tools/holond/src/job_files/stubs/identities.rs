@@ -40,7 +40,7 @@ pub(super) fn of_open_files(job: &Candidate, carried: &[PathBuf]) -> Result<Vec<
         carried.iter().position(|top| path.starts_with(top)).or_else(temporary)
     };
     let mut all = BTreeMap::new();
-    for link in job.links().map_err(|blocked| blocked.error)? {
+    for link in job.links_to(|path| rank(path).is_some()).map_err(|blocked| blocked.error)? {
         let Some((path, file)) = pin(&link, |path| rank(path).is_some()) else { continue };
         let data = file.metadata()?;
         if data.nlink() > 0 {
