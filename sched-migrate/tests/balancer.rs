@@ -92,6 +92,36 @@ fn reserving() -> (Node, Node, u64, Claim) {
 }
 
 #[test]
+fn a_new_command_is_sampled_for_a_second_however_many_start() {
+    let mut node = Node::new(0, 0);
+    (0..8).for_each(|_| node.run(0));
+    assert_eq!(node.balancer.next_sample(), None);
+    node.balancer.started(node.now);
+    node.balancer.started(node.now.after(Duration::from_ms(1)));
+    for _ in 0..5 {
+        assert_eq!(node.balancer.next_sample(), Some(node.now.after(Duration::from_ms(250))));
+        node.run(0);
+    }
+    assert_eq!(node.balancer.next_sample(), None);
+    let later = node.now.after(Duration::from_ms(5000));
+    node.balancer.started(later);
+    assert_eq!(node.balancer.next_sample(), Some(later.after(Duration::from_ms(100))));
+}
+
+#[test]
+fn the_exit_of_a_placed_program_causes_neither_a_sample_nor_an_offer() {
+    let mut node = Node::new(1, 1);
+    node.processes[0].home = 0;
+    node.run(250);
+    let due = node.balancer.next_sample();
+    node.balancer.exited(node.now, id(1));
+    assert_eq!(node.balancer.next_sample(), due);
+    (node.processes, node.sample.runnable) = (Vec::new(), 0);
+    node.run(0);
+    assert_eq!(node.balancer.next_action(), None);
+}
+
+#[test]
 fn a_reservation_counts_until_it_is_released_or_expires() {
     let (_, mut target, _, claim) = reserving();
     let other = Claim { unit: id(9), ..claim };

@@ -35,7 +35,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use visits::{Visits, VISIT_TIME};
 
-/// The sampling interval while balanced jobs run here and the balancer asks for no shorter one.
+/// The sampling interval while balanced jobs run here, unless the balancer asks for a shorter one
+/// or has a steady queue.
 const WATCH_TIME: Duration = Duration::from_millis(500);
 
 /// The balancer ignores a sample that follows another more closely than this.
@@ -66,6 +67,10 @@ struct State {
     /// When the last sample was taken, if it showed a process. Otherwise the thread has no reason
     /// of its own to wake up.
     watching: Option<Instant>,
+    /// The thread takes no sample before this time.
+    resting_until: Instant,
+    /// When the thread wakes up by itself.
+    alarm: Option<Instant>,
 }
 
 /// Whether `balance pause` or a pin forbids moving a whole job automatically.
@@ -83,6 +88,8 @@ impl Balance {
             holds: Holds::default(),
             visits: Visits::new(node.time(VISIT_TIME)),
             watching: None,
+            resting_until: Instant::now(),
+            alarm: None,
         };
         let balance = Arc::new(Self {
             node,
@@ -94,6 +101,8 @@ impl Balance {
             changed: Condvar::new(),
         });
         requests::register(&balance);
+        let listener = balance.clone();
+        jobs.on_balanced_start(move || listener.command_started());
         balance
     }
 
@@ -110,6 +119,23 @@ impl Balance {
         let is_balanced = |job| self.cluster.job(job).is_some_and(|record| record.balance);
         self.state.try_lock().is_some_and(|state| state.watching.is_none())
             && self.jobs.inits.jobs().into_iter().any(is_balanced)
+    }
+
+    /// Schedules a sample. A start must not wait for the lock, and without this, its processes are
+    /// only found later.
+    fn command_started(&self) {
+        let Some(mut state) = self.state.try_lock() else { return };
+        state.balancer.started(self.now());
+        let due = self.next_sample(&state);
+        self.set_alarm(&mut state, due);
+    }
+
+    /// A guest has exited, so its home may be able to use the CPU.
+    pub(crate) fn guest_exited(self: &Arc<Self>, process: ProcessId) {
+        let balance = self.clone();
+        tasks::spawn(move || {
+            balance.update(|state, now| state.balancer.exited(now, unit(process)))
+        });
     }
 
     /// Looks for that process. Called once a second while there is none.
@@ -154,27 +180,40 @@ impl Balance {
     fn run(self: &Arc<Self>) {
         let mut state = self.lock();
         loop {
-            let revisit = state.balancer.revisit(self.now());
-            if revisit.is_some() {
-                self.act(&mut state);
+            if self.next_sample(&state).is_some_and(|at| at <= Instant::now()) {
+                // A sample that is due stays due if it has failed or came too early.
+                let pause = if self.sample(&mut state) { SAMPLE_GAP } else { 2 * WATCH_TIME };
+                state.resting_until = Instant::now() + pause;
             }
-            let revisit = revisit.map_or(Duration::MAX, |it| Duration::from_nanos(it.as_ns()));
-            let wanted = state.balancer.next_sample();
-            let wanted = wanted.map(|at| self.started + Duration::from_nanos(at.as_ns()));
-            let due = wanted.into_iter().chain(state.watching.map(|at| at + WATCH_TIME)).min();
-            match due.map(|at| at.saturating_duration_since(Instant::now())) {
+            state.alarm = self.advance(&mut state);
+            match state.alarm {
                 None => self.changed.wait(&mut state),
-                Some(Duration::ZERO) => {
-                    let is_sampled = self.sample(&mut state);
-                    self.act(&mut state);
-                    // A sample that is due stays due if it has failed or came too early.
-                    let pause = if is_sampled { SAMPLE_GAP } else { 2 * WATCH_TIME };
-                    MutexGuard::unlocked(&mut state, || std::thread::sleep(pause));
-                }
-                Some(left) => {
-                    self.changed.wait_for(&mut state, left.min(revisit));
-                }
+                Some(at) => drop(self.changed.wait_until(&mut state, at)),
             }
+        }
+    }
+
+    fn next_sample(&self, state: &State) -> Option<Instant> {
+        let wanted = state.balancer.next_sample();
+        let wanted = wanted.map(|at| self.started + Duration::from_nanos(at.as_ns()));
+        let watched = state.watching.filter(|_| !state.balancer.is_steady());
+        let due = wanted.into_iter().chain(watched.map(|at| at + WATCH_TIME)).min();
+        due.map(|at| at.max(state.resting_until))
+    }
+
+    /// Carries out what the balancer has decided, and returns when it next needs the thread.
+    fn advance(self: &Arc<Self>, state: &mut State) -> Option<Instant> {
+        let revisit = state.balancer.revisit(self.now());
+        let revisit = revisit.map(|it| Instant::now() + Duration::from_nanos(it.as_ns()));
+        self.act(state);
+        self.next_sample(state).into_iter().chain(revisit).min()
+    }
+
+    /// Waking the thread interrupts a job, so that is done only if its alarm would be too late.
+    fn set_alarm(&self, state: &mut State, due: Option<Instant>) {
+        if due.is_some_and(|due| state.alarm.is_none_or(|alarm| due < alarm)) {
+            state.alarm = due;
+            self.changed.notify_one();
         }
     }
 
@@ -182,8 +221,8 @@ impl Balance {
     fn update<T>(self: &Arc<Self>, input: impl FnOnce(&mut State, time::Instant) -> T) -> T {
         let mut state = self.lock();
         let result = input(&mut state, self.now());
-        self.act(&mut state);
-        self.changed.notify_one();
+        let due = self.advance(&mut state);
+        self.set_alarm(&mut state, due);
         result
     }
 

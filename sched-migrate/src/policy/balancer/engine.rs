@@ -1,14 +1,15 @@
 //! The state machine: its inputs, and what the driver can ask it.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use netproto::time::{Duration, Instant};
 
 use super::arrivals::Arrivals;
 use super::cost::Cost;
-use super::fixed::{rounded_up, scale, sum};
+use super::fixed::{rounded_up, scale, sum, ONE};
 use super::load::Load;
+use super::pace::{Pace, FAST, INTERVAL_MIN, SLOW};
 use super::peers::{Peers, REPLY_TIMEOUT};
 use super::plan::{Departure, Stage, THRASHING};
 use super::process::Process;
@@ -19,12 +20,6 @@ use super::{Action, Capacity, Decision, History, NodeId, NodeSample, Outcome, Pr
 use super::{Claim, ProcessSample, Reply, Request, Status, Stay, Verdict};
 use crate::policy::speed::EQUAL;
 
-/// The sampling interval under pressure.
-pub(super) const FAST: Duration = Duration::from_ms(250);
-/// The sampling interval of a node that has guests or was recently probed.
-pub(super) const SLOW: Duration = Duration::from_ms(1000);
-/// Rates over a shorter interval would be mostly noise.
-const INTERVAL_MIN: Duration = Duration::from_ms(50);
 /// How often young units are rated again while many others leave.
 const REVISIT: Duration = Duration::from_ms(20);
 /// How long a node keeps sampling after a request.
@@ -106,6 +101,7 @@ pub struct Balancer {
     processes: BTreeMap<ProcessId, Process>,
     arrivals: Arrivals,
     sampled: Option<Instant>,
+    pace: Pace,
     awake_until: Instant,
     actions: VecDeque<Action>,
     last_id: u64,
@@ -136,6 +132,7 @@ impl Balancer {
             processes: BTreeMap::new(),
             arrivals: Arrivals::default(),
             sampled: None,
+            pace: Pace::default(),
             awake_until: Instant::ZERO,
             actions: VecDeque::new(),
             last_id: 0,
@@ -183,12 +180,13 @@ impl Balancer {
         (self.planned, self.unsampled) = (now, Duration::ZERO);
         self.cost.fade(elapsed);
         self.load.set_node(*node, elapsed);
-        let mut known = core::mem::take(&mut self.processes);
+        let (mut known, mut has_new) = (core::mem::take(&mut self.processes), false);
         for sample in processes {
             let mut process = known.remove(&sample.id);
             if let Some(process) = &mut process {
                 process.update(*sample, elapsed);
             }
+            has_new |= process.is_none();
             let process = process.unwrap_or_else(|| Process::new(now, *sample));
             self.processes.insert(sample.id, process);
         }
@@ -197,7 +195,8 @@ impl Balancer {
         self.load.set_processes(self.processes.values(), frozen, elapsed);
         let waits = |it: &&Process| it.rates.is_some_and(|rates| rates.swap_wait >= THRASHING);
         self.missed = sum(self.processes.values().filter(waits).map(|it| it.sample.swapped));
-        if self.departures.is_empty() {
+        let were_leaving = !self.departures.is_empty();
+        if !were_leaving {
             self.window = Window::default();
         }
         self.departures.retain(|it| match it.stage {
@@ -210,6 +209,45 @@ impl Balancer {
             self.regroup(now);
         }
         self.plan(now);
+        let has_changed = has_new || !known.is_empty() || were_leaving || self.has_young();
+        self.pace.on_sample(now, has_changed);
+        if !were_leaving {
+            self.offer_cpus(known.values());
+        }
+    }
+
+    /// Tells the homes of guests that are gone if a CPU is free. A home with a queue has found
+    /// nothing for a while, so it probes seldom, and may probe other nodes.
+    fn offer_cpus<'a>(&mut self, gone: impl Iterator<Item = &'a Process>) {
+        let guests = gone.filter(|it| self.is_moved_guest(it));
+        let homes: BTreeSet<NodeId> = guests.map(|it| it.sample.home).collect();
+        let offered = self.offered();
+        if offered.takes_guests && offered.demand < u64::from(offered.cpus) * ONE {
+            for home in homes {
+                self.send(home, Request::Offer(offered));
+            }
+        }
+    }
+
+    /// Placed programs do not count, because their home starts the next one by itself.
+    fn is_moved_guest(&self, process: &Process) -> bool {
+        process.arrival_weight.is_some() && process.sample.home != self.config.node
+    }
+
+    fn has_young(&self) -> bool {
+        self.decisions.values().any(|it| it.verdict == Verdict::Stays(Stay::Young))
+    }
+
+    /// Tells the balancer that a command has started in a balanced job.
+    pub fn started(&mut self, now: Instant) {
+        self.pace.on_start(now, self.sampled.unwrap_or(Instant::ZERO));
+    }
+
+    /// Tells the balancer that a process has exited here, away from its home.
+    pub fn exited(&mut self, now: Instant, process: ProcessId) {
+        if self.processes.get(&process).is_some_and(|it| self.is_moved_guest(it)) {
+            self.pace.on_exit(now);
+        }
     }
 
     fn regroup(&mut self, now: Instant) {
@@ -226,9 +264,29 @@ impl Balancer {
         let Some(sampled) = self.sampled else {
             return Some(Instant::ZERO);
         };
-        let is_pressed = |unit: &Unit| {
-            self.load.has_queue() || unit.swap_wait >= THRASHING / 2 || unit.is_new_and_swapped()
-        };
+        self.regular_sample(sampled).into_iter().chain(self.pace.early()).min()
+    }
+
+    /// Whether threads queue, but neither the processes nor the peers have given a reason to act
+    /// for a while. The driver then need not sample because of CPU pressure.
+    pub fn is_steady(&self) -> bool {
+        let is_searching = self.probe_pause > Duration::ZERO && self.probe_pause < SLOW;
+        self.sampled.is_some_and(|sampled| self.pace.is_steady(sampled))
+            && self.load.has_queue()
+            && !(self.is_paused || is_searching || self.arrivals.has_reservations())
+            && self.departures.is_empty()
+            && !self.units.is_empty()
+            && !self.units.iter().any(is_short_of_memory)
+    }
+
+    fn regular_sample(&self, sampled: Instant) -> Option<Instant> {
+        if self.is_steady() {
+            // Probes are sent only with a sample.
+            let probe = (self.probe_pause > Duration::ZERO).then_some(self.next_probe);
+            let due = probe.map_or(sampled.after(SLOW), |at| at.after(FAST.over(4)));
+            return Some(due.clamp(sampled.after(FAST), sampled.after(SLOW)));
+        }
+        let is_pressed = |unit: &Unit| self.load.has_queue() || is_short_of_memory(unit);
         let is_pressed = !self.is_paused && self.units.iter().any(is_pressed);
         let has_guests = !self.is_paused && self.units.iter().any(|unit| unit.is_guest);
         if is_pressed || !self.departures.is_empty() || self.arrivals.has_reservations() {
@@ -242,8 +300,7 @@ impl Balancer {
     /// While many units leave, this rates the young ones again between the samples, because they
     /// then age quickly. The driver calls it after each input, and when the returned time is over.
     pub fn revisit(&mut self, now: Instant) -> Option<Duration> {
-        let is_young = |it: &Decision| it.verdict == Verdict::Stays(Stay::Young);
-        let is_needed = self.window.has_grown() && self.decisions.values().any(is_young);
+        let is_needed = self.window.has_grown() && self.has_young();
         if !is_needed || self.needs_sample(now) {
             return None;
         }
@@ -255,7 +312,8 @@ impl Balancer {
 
     /// Whether the last sample is too old for [`request`](Self::request) or a status report.
     pub fn needs_sample(&self, now: Instant) -> bool {
-        self.sampled.is_none_or(|sampled| now.since(sampled) > FAST)
+        let lifetime = if self.is_steady() { SLOW } else { FAST };
+        self.sampled.is_none_or(|sampled| now.since(sampled) > lifetime)
     }
 
     /// Answers a peer. The driver first takes a sample if [`needs_sample`](Self::needs_sample).
@@ -266,6 +324,11 @@ impl Balancer {
             Request::Probe => false,
             Request::Release(unit) => {
                 self.arrivals.release(from, Some(*unit));
+                false
+            }
+            Request::Offer(capacity) => {
+                self.peers.record(now, from, *capacity);
+                self.plan(now);
                 false
             }
             Request::Reserve(claim) => {
@@ -429,4 +492,8 @@ impl Balancer {
         self.actions.push_back(Action::Send { to, id: self.last_id, request });
         self.last_id
     }
+}
+
+fn is_short_of_memory(unit: &Unit) -> bool {
+    unit.swap_wait >= THRASHING / 2 || unit.is_new_and_swapped()
 }

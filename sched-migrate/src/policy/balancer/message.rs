@@ -11,6 +11,9 @@ pub enum Request {
     Reserve(Claim),
     /// Cancels the reservation for a unit that will not come. Otherwise it expires.
     Release(ProcessId),
+    /// Tells a home that one of its guests has exited and left a CPU free. It counts as the answer
+    /// to a probe. Release 0.2.0 rejects it, which is like a loss.
+    Offer(Capacity),
 }
 
 /// The reply to any [`Request`].

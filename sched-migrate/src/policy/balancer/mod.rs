@@ -13,6 +13,7 @@ mod engine;
 mod fixed;
 mod load;
 mod message;
+mod pace;
 mod peers;
 mod plan;
 mod process;

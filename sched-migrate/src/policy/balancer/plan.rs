@@ -7,8 +7,9 @@ use core::ops::Range;
 
 use netproto::time::{Duration, Instant};
 
-use super::engine::{Balancer, FAST, SLOW};
+use super::engine::Balancer;
 use super::fixed::{rounded_up, scale, sum, whole_threads, ONE};
+use super::pace::{FAST, SLOW};
 use super::peers::is_in;
 use super::rating::{burden, rate, stretch, Rating, FILE_BOUND, RISK, SLACK};
 use super::units::Unit;
@@ -18,6 +19,8 @@ use super::{Stay, Verdict};
 
 /// The random peers that are probed for each unit.
 const PROBES_PER_UNIT: usize = 2;
+/// The peers that are probed at once while many units leave.
+const SEARCH_PROBES: usize = (1 + GROWTH) * PROBES_PER_UNIT;
 /// A unit's earlier moves may have cost its age divided by this.
 const AGE_PER_COST: u64 = 10;
 /// From this share of its time spent waiting for swapped pages, a unit thrashes.
@@ -182,7 +185,7 @@ impl Balancer {
     /// Probes further peers for the places that a quick move has freed and added. Otherwise the
     /// units would pile up on the few peers that have answered.
     pub(super) fn search(&mut self, now: Instant) {
-        for node in self.peers.draw_unknown((1 + GROWTH) * PROBES_PER_UNIT, !self.sought) {
+        for node in self.peers.draw_unknown(SEARCH_PROBES, !self.sought) {
             let id = self.send(node, Request::Probe);
             self.peers.probe_sent(now, node, id);
             self.search_ends = now.after(FAST);
@@ -356,7 +359,11 @@ impl Balancer {
         self.probe_pause = self.probe_pause.times(2).clamp(FAST, SLOW);
         // Samples come at slightly irregular times, and the one that is meant must not miss it.
         self.next_probe = now.after(self.probe_pause.minus(FAST.over(4)));
-        let random = self.peers.draw(units * PROBES_PER_UNIT, !wanted.suitable);
+        // After many moves, most peers are known to have been filled.
+        let random = match self.window.has_grown() && units > 0 {
+            true => self.peers.draw_unknown(SEARCH_PROBES, !wanted.suitable),
+            false => self.peers.draw(units * PROBES_PER_UNIT, !wanted.suitable),
+        };
         for node in wanted.named.into_iter().chain(random) {
             if self.peers.is_live(node) && !self.peers.is_probed(node) {
                 let id = self.send(node, Request::Probe);

@@ -43,13 +43,40 @@ fn displace(cluster: &mut Cluster, program: Program, pinned_work: f64) -> Proces
 }
 
 #[test]
-fn an_overloaded_node_reacts_within_about_a_second() {
+fn an_overloaded_node_reacts_within_half_a_second() {
     with_seeds(Setup::new(2), |cluster| {
         cluster.run_for(10.0);
         start(cluster, 0, 4, ENDLESS);
         cluster.run_for(3.0);
         assert_eq!(cluster.spread(), [2, 2]);
-        assert!(cluster.totals.moves[0].at < 11.2, "{:?}", cluster.totals.moves);
+        assert!(cluster.totals.moves[0].at < 10.5, "{:?}", cluster.totals.moves);
+    });
+}
+
+#[test]
+fn a_steady_queue_is_sampled_about_once_a_second() {
+    with_seeds(Setup::new(2), |cluster| {
+        start(cluster, 0, 4, ENDLESS);
+        cluster.run_for(20.0);
+        let before = cluster.totals.samples;
+        cluster.run_for(60.0);
+        let samples = cluster.totals.samples - before;
+        assert!(samples <= 2 * 90, "{samples} samples on both nodes");
+    });
+}
+
+#[test]
+fn a_cpu_that_a_guest_has_freed_is_used_at_once() {
+    // Two random probes a second would take long to find it among these.
+    let mut setup = Setup { noise: 0.0, ..Setup::new(32) };
+    setup.machines.iter_mut().skip(2).for_each(|machine| machine.takes_guests = false);
+    with_seeds(setup, |cluster| {
+        let tasks = start(cluster, 0, 3, ENDLESS);
+        cluster.run_for(120.0);
+        let guest = tasks.into_iter().find(|id| cluster.node_of(*id) == Some(1));
+        cluster.exec(guest.expect("one has left"), Program::computing(0.0));
+        cluster.run_for(0.6);
+        assert_eq!(cluster.spread()[..2], [1, 1]);
     });
 }
 

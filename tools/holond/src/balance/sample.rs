@@ -4,12 +4,12 @@ use super::cpus::Cpus;
 use super::holds::Holds;
 use crate::cluster::nodes::speed;
 use crate::cluster::Cluster;
+use crate::host::meminfo;
 use crate::kernel::Device;
 use holon_api::ProcessId;
 use holon_uapi::load::ProcessLoad;
 use holon_uapi::proc::ROLE_SURROGATE;
 use netproto::time::Duration;
-use procfs::{Current, Meminfo};
 use sched_migrate::policy::balancer::{NodeSample, ProcessSample, ONE};
 use sched_migrate::policy::names;
 use std::collections::{HashMap, HashSet};
@@ -58,7 +58,7 @@ impl Sampler {
             cpus: load.cpus,
             busy: Duration::from_ns(load.busy_ns),
             runnable: u64::from(load.runnable) * ONE,
-            available: Meminfo::current().ok().and_then(|it| it.mem_available).unwrap_or(0),
+            available: meminfo::read().available,
             speed: super::speed(cluster.node.config.own_node()),
             takes_guests,
             compatibility: compatibility(),

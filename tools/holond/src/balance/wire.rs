@@ -10,6 +10,7 @@ pub(super) enum RequestDef {
     Probe,
     Reserve(#[serde(with = "ClaimDef")] Claim),
     Release(#[serde(with = "ProcessIdDef")] ProcessId),
+    Offer(#[serde(with = "CapacityDef")] Capacity),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -93,7 +93,7 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess, object: Option<Stri
     }
     let (kind, from, to) = match event.what {
         // The surrogate reports the ordinary exit of a body, so it needs no event.
-        uapi::PEV_EXITED => return,
+        uapi::PEV_EXITED => return daemon.balance.guest_exited(process),
         uapi::PEV_FROZEN => return daemon.transfers.on_frozen(event.job),
         uapi::PEV_FIRST_LISTED => return placement::prepare_all(&daemon.placement, event.job),
         uapi::PEV_WANTS_ROOM => {

@@ -10,6 +10,7 @@ pub(crate) mod event_totals;
 pub(crate) mod interfaces;
 pub(crate) mod ipc;
 pub(crate) mod logind;
+pub(crate) mod meminfo;
 pub(crate) mod mounts;
 pub(crate) mod nfs_cleanup;
 pub(crate) mod proc_status;

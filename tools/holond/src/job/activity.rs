@@ -1,4 +1,5 @@
-//! Remembers that jobs were active recently, so that the loads of other nodes are kept fresh.
+//! Remembers that jobs were active recently, so that the loads of other nodes are kept fresh,
+//! and tells the balancer of new commands.
 
 use super::Jobs;
 use std::sync::atomic::Ordering;
@@ -10,6 +11,18 @@ impl Jobs {
     /// Records that programs may be placed from this node soon.
     pub(crate) fn note_activity(&self) {
         self.active_ticks.store(ACTIVE_TICKS, Ordering::Relaxed);
+    }
+
+    /// Sets what is called when a command has started in a balanced job. It must not block.
+    pub(crate) fn on_balanced_start(&self, listener: impl Fn() + Send + Sync + 'static) {
+        assert!(self.start_listener.set(Box::new(listener)).is_ok(), "there is only one balancer");
+    }
+
+    pub(super) fn note_command(&self, job: u32) {
+        let is_balanced = self.cluster.state().jobs.get(job).is_some_and(|it| it.balance);
+        if let Some(listener) = self.start_listener.get().filter(|_| is_balanced) {
+            listener();
+        }
     }
 
     /// Counts one tick, and returns whether it follows recent activity.

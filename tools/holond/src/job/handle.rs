@@ -43,6 +43,7 @@ pub(crate) struct Jobs {
     pub(super) unaccepted: Mutex<BTreeSet<u32>>,
     /// For how many more ticks the loads of all nodes are polled.
     pub(super) active_ticks: AtomicU32,
+    pub(super) start_listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl Jobs {
@@ -70,6 +71,7 @@ impl Jobs {
             trimmed: Mutex::default(),
             unaccepted: Mutex::default(),
             active_ticks: AtomicU32::default(),
+            start_listener: OnceLock::new(),
         });
         requests::register(&jobs);
         aliases::register(&jobs);

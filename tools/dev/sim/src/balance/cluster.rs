@@ -84,7 +84,9 @@ impl Cluster {
         self.last_pid += 1;
         let id = ProcessId { job: self.last_pid, pid: self.last_pid };
         let task = Task::new(id, 0, home, program, self.now());
-        self.nodes[home as usize].tasks.push(task);
+        let (now, node) = (self.instant(), &mut self.nodes[home as usize]);
+        node.tasks.push(task);
+        node.balancer.started(now);
         id
     }
 
@@ -229,6 +231,8 @@ impl Cluster {
             self.totals.slowdowns += (self.now() - task.started) / task.done;
             if task.home != node {
                 self.count_remote(&task, -1);
+                let now = self.instant();
+                self.nodes[node as usize].balancer.exited(now, task.id);
             }
         }
     }

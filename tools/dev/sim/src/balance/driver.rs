@@ -38,6 +38,7 @@ impl Cluster {
             let is_checked = (self.steps + index as u64 * 7).is_multiple_of(TRIGGER_STEPS);
             let due = node.balancer.next_sample();
             let is_woken = is_checked && std::mem::take(&mut node.has_pressure);
+            let is_woken = is_woken && !node.balancer.is_steady();
             let id = node.id;
             if node.is_up && (is_woken || due.is_some_and(|due| due <= now)) {
                 self.sample(id);
@@ -131,6 +132,7 @@ impl Cluster {
                 self.refresh(to);
                 let reply = Some(self.nodes[to as usize].balancer.request(now, from.0, &request));
                 self.transmit(from, id, Event::Reply { to: from, id, reply });
+                self.perform(to);
             }
             Event::Reply { to, id, reply } if self.is_current(to) => {
                 self.nodes[to.0 as usize].balancer.reply(now, id, reply);

@@ -5,8 +5,9 @@ use super::machines::Machine;
 use super::vitals::{self, Stall};
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
+use crate::host::meminfo;
 use crate::rpc::{request, QUERY_TIME};
-use procfs::{Current, LoadAverage, Meminfo};
+use procfs::{Current, LoadAverage};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,13 +62,13 @@ request!(UpdateLoad => ());
 pub(crate) fn measure() -> NodeInfo {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let (load, running) = LoadAverage::current().map_or((0.0, 0), |it| load_and_running(&it));
-    let memory = Meminfo::current().ok();
+    let memory = meminfo::read();
     NodeInfo {
         cpus: u32::try_from(cpus).unwrap_or(1),
         load,
         running,
-        mem_total: memory.as_ref().map_or(0, |it| it.mem_total),
-        mem_free: memory.and_then(|it| it.mem_available).unwrap_or(0),
+        mem_total: memory.total,
+        mem_free: memory.available,
         ..NodeInfo::default()
     }
 }

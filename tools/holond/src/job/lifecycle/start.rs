@@ -452,7 +452,10 @@ pub(crate) fn spawn(
         .call(&request, streams, jobs.node.time(ACTION_TIME))
         .map_err(|error| cant(format!("{error:#}")))?;
     match reply {
-        InitReply::Done { pid } => Ok(pid.unsigned_abs()),
+        InitReply::Done { pid } => {
+            jobs.note_command(init.instance.job);
+            Ok(pid.unsigned_abs())
+        }
         InitReply::Failed { step, errno } => Err(spawn_error(spec, step, Errno::from_raw(errno))),
         InitReply::Commands { .. }
         | InitReply::Exited { .. }
