@@ -60,7 +60,7 @@ fn lock() -> Result<File> {
 pub(crate) fn for_users() -> Result<Vec<PathBuf>> {
     let _lock = lock()?;
     let objects = module::objects(&root::ensure()?)?;
-    let source = contents::for_users(&place::repo(), &tools::build()?.tools, &objects);
+    let source = contents::for_users(&place::repo(), &tools::build()?.tools, &objects)?;
     packages::pack(&source, &packages_dir().join("users"))
 }
 

@@ -2,19 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::pages;
+use anyhow::Result;
+
 use crate::programs::Program;
 use crate::source::{Flavour, Source};
+use crate::{copyright, pages};
 
 /// All packages for users; `objects` is what [`crate::module::objects`] made.
-pub fn for_users(repo: &Path, programs: &[Program], objects: &Path) -> Source {
+pub fn for_users(repo: &Path, programs: &[Program], objects: &Path) -> Result<Source> {
     let mut source = tools(repo, programs, Flavour::Release);
     let module = repo.join("kernel-mod");
     for name in ["Makefile", "Kbuild", "shim"] {
         source.add(module.join(name), format!("module/{name}"));
     }
     source.add(objects, "module/rust");
-    source
+    copyright::add(&mut source, repo, &debian(repo))?;
+    Ok(source)
 }
 
 /// Packages of the tools, for guests, which have a module that was built for their kernel.

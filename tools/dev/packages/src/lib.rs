@@ -5,6 +5,7 @@
 //! - [`programs`]: builds the tools.
 //! - [`module`]: builds the module's Rust part, which the DKMS package has ready.
 //! - [`contents`]: lays out what `debian/` packs.
+//! - `copyright`: lists the third-party crates in each package.
 //! - [`pages`]: makes manual pages and completions.
 //! - [`settings`]: reads what nodes.toml may have from its example.
 //! - [`source`]: runs debhelper.
@@ -14,6 +15,7 @@
 //! packs a module for its own kernel.
 
 pub mod contents;
+mod copyright;
 pub mod module;
 pub mod pages;
 pub mod programs;
@@ -38,7 +40,7 @@ pub fn make(repo: &Path, out: Option<&Path>) -> Result<Vec<PathBuf>> {
     let objects = module::objects(repo, &flags)?;
     let flags = format!("build.rustflags={flags:?}");
     let programs = programs::build(repo, programs::TOOLS, &["--release", "--config", &flags])?;
-    let source = contents::for_users(repo, &programs, &objects);
+    let source = contents::for_users(repo, &programs, &objects)?;
     let Some(out) = out else {
         let out = repo.join(OUT);
         if out.exists() {

@@ -41,7 +41,7 @@ fn made() -> &'static Made {
         let objects = dir.path().join("objects");
         std::fs::create_dir(&objects).expect("a folder");
         std::fs::write(objects.join("holon_rust-16.o"), "").expect("written");
-        let source = contents::for_users(&repo(), &programs(), &objects);
+        let source = contents::for_users(&repo(), &programs(), &objects).expect("laid out");
         let paths = source.pack(&dir.path().join("out")).expect("packed");
         by_name(dir, paths)
     })
@@ -198,7 +198,38 @@ fn guests_get_the_same_tools_not_compressed() {
     for (name, path) in &guests.packages {
         let bytes = std::fs::read(path).expect("a package");
         assert!(bytes.windows(9).any(|part| part == b"data.tar "), "{name} is compressed");
-        assert_eq!(dpkg_deb(&["-c"], path), dpkg_deb(&["-c"], &made().packages[name]));
+        assert_eq!(without_licences(path), without_licences(&made().packages[name]));
+    }
+}
+
+/// The guests' packages are not distributed, so they do without the list of crates.
+fn without_licences(package: &Path) -> Vec<String> {
+    let is_licence = |it: &str| it.ends_with("/copyright") || it.contains("third-party-licenses");
+    dpkg_deb(&["-c"], package).lines().filter(|it| !is_licence(it)).map(str::to_owned).collect()
+}
+
+#[test]
+fn each_package_lists_the_crates_that_are_linked_into_it() {
+    for (package, linked, other) in [
+        ("holond", "openraft", "ratatui-core"),
+        ("clusterctl", "ratatui-core", "openraft"),
+        ("holon-dkms", "spin", "bindgen"),
+    ] {
+        let dir = TempDir::new().expect("a directory");
+        let mut unpack = Command::new("dpkg-deb");
+        unpack.arg("-x").arg(&made().packages[package]).arg(dir.path());
+        assert!(unpack.status().expect("dpkg-deb runs").success());
+        let doc = dir.path().join("usr/share/doc").join(package);
+        let copyright = std::fs::read_to_string(doc.join("copyright")).expect("read");
+        let lists = |name: &str| copyright.contains(&format!("\nFiles: crates/{name}-"));
+        assert!(lists(linked) && !lists(other) && !lists("thiserror-impl"), "{copyright}");
+
+        let texts = Command::new("zcat").arg(doc.join("third-party-licenses.gz")).output();
+        let texts = String::from_utf8(texts.expect("zcat runs").stdout).expect("text");
+        for stanza in copyright.split("\nFiles: ").filter(|it| it.contains("licenses.gz")) {
+            let (directory, _) = stanza.split_once('*').expect("a pattern");
+            assert!(texts.contains(directory), "{package} has no licence of {directory}");
+        }
     }
 }
 
