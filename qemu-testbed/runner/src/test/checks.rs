@@ -8,13 +8,14 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 
 use super::results::Record;
-use super::{scripts, Tally};
+use super::{lintian, scripts, Tally};
 use crate::host::{self, Consent};
 use crate::place;
 use crate::process;
 
 /// All checks, in the order in which they run.
-pub(super) const NAMES: &[&str] = &["format", "lint", "lint-module", "scripts", "tidy", "unit"];
+pub(super) const NAMES: &[&str] =
+    &["format", "lint", "lint-module", "scripts", "tidy", "unit", "lintian"];
 
 /// The packages whose programs the tests of the directory transfer run.
 const TEST_PROGRAMS: [(&str, &str); 5] = [
@@ -42,6 +43,7 @@ pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Res
             "lint-module" => tally.note(name, None, started, lint_module(consent))?,
             "scripts" => tally.note(name, None, started, scripts::lint(consent))?,
             "tidy" => tally.note(name, None, started, tidy())?,
+            "lintian" => tally.note(name, None, started, lintian::check(consent))?,
             _ => tally.add(unit(consent)?)?,
         }
         tally.save()?;

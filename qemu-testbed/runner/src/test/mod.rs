@@ -5,6 +5,7 @@
 mod changed;
 mod checks;
 mod guests;
+mod lintian;
 mod results;
 mod scripts;
 mod select;

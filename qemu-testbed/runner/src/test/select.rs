@@ -7,13 +7,15 @@ use crate::cli;
 use crate::image::Kernel;
 
 /// The scenarios that are not in the full set: they take more than ten minutes, or repeat another
-/// one with more programs or rounds. They run with `--soak`, or by their exact name.
+/// one with more programs or rounds. They run with `--soak`, or by their exact name. So does
+/// `lintian`, which needs root and a set of packages of its own.
 const SOAK: &[&str] = &[
     "address-all-servers",
     "address-all-runtimes",
     "files-long-twins",
     "home-upgrade",
     "install",
+    "lintian",
     "pressure",
 ];
 
@@ -116,9 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn the_quick_set_has_all_host_checks_and_some_scenarios() {
+    fn the_quick_set_has_the_host_checks_and_some_scenarios() {
         let (quick, all) = (named(""), named("--all"));
-        assert!(checks::NAMES.iter().all(|name| quick.contains(name)));
+        let left_out = checks::NAMES.iter().filter(|name| !quick.contains(name));
+        assert!(left_out.eq(&["lintian"]));
         assert!(quick.contains(&"build-node-killed"));
         assert!(quick.len() < all.len() && quick.iter().all(|name| all.contains(name)));
     }
