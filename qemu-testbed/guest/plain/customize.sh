@@ -1,5 +1,6 @@
 #!/bin/sh
-# Gives a plain machine a kernel of the backports, and in /root/upgrade the packages of the newest.
+# Gives a plain machine a kernel of the backports that is not the newest. Guests reach no network,
+# so it also gets a mirror on its disk, with the newest kernel and what Holon's packages need.
 # Arguments: the root, and the folder of the guests' recipe.
 set -eu
 root=$1 recipe=$2
@@ -15,35 +16,46 @@ root=$1 recipe=$2
     done
     echo force-unsafe-io
 } >"$root/etc/dpkg/dpkg.cfg.d/testbed"
-printf '%s\n' MODULES=list COMPRESS=gzip COMPRESSLEVEL=1 \
-    >"$root/etc/initramfs-tools/conf.d/testbed"
-printf '%s\n' virtio_pci virtio_blk ext4 >>"$root/etc/initramfs-tools/modules"
+# The testbed boots with an initramfs of its own.
+rm "$root/etc/kernel/postinst.d/initramfs-tools"
 
-# get KERNEL [OPTION…]
-get() {
-    kernel=$1
+# get ARGUMENT…
+get() { chroot "$root" apt-get install -y --no-install-recommends "$@"; }
+
+# publish SUITE [FIELD…] moves the downloaded packages into a suite of the mirror.
+publish() {
+    suite=$1
     shift
-    INITRD=No chroot "$root" apt-get install -y --no-install-recommends -t "$backports" "$@" \
-        "linux-image-$kernel" "linux-headers-$kernel"
+    dist=$root/srv/mirror/dists/$suite index=main/binary-amd64/Packages
+    mkdir -p "$dist/${index%/*}" "$root/srv/mirror/pool/$suite"
+    mv "$root"/var/cache/apt/archives/*.deb "$root/srv/mirror/pool/$suite"
+    chroot "$root" env -C /srv/mirror dpkg-scanpackages "pool/$suite" >"$dist/$index"
+    sum=$(sha256sum <"$dist/$index")
+    printf '%s\n' "Suite: $suite" "Codename: $suite" "Date: $(date -Ru -d yesterday)" \
+        'Architectures: amd64' 'Components: main' "$@" 'SHA256:' \
+        " ${sum%% *} $(wc -c <"$dist/$index") $index" >"$dist/Release"
 }
 
-# The two newest standard kernels that are new enough and whose files the mirror has. If there is
-# only one, machines begin with another flavour of it.
-kernels=$({
+# The machine begins with the supported kernel before the one that the guide installs. The mirror's
+# index may name files that are gone. If none is left, it begins with another flavour.
+new=$(chroot "$root" apt-cache -t "$backports" depends linux-headers-amd64 |
+    sed -n 's/^ *Depends: linux-headers-//p')
+[ -n "$new" ] || { echo "$backports has no standard kernel" >&2; exit 1; }
+earlier=$({
     echo 7.2
     chroot "$root" apt-cache pkgnames linux-headers- |
         sed -n 's/^linux-headers-\([0-9][^-]*-amd64\)$/\1/p'
-} | sort -Vr | sed '/^7\.2$/,$d')
-new='' old=''
-for each in $kernels; do
-    if [ -z "$old" ] && get "$each" --download-only; then
-        old=${new:+$each} new=${new:-$each}
+} | sort -Vr | awk -v from="$new" '$0 == "7.2" { exit } on; $0 == from { on = 1 }')
+for old in $earlier "${new%-amd64}-cloud-amd64"; do
+    if get -t "$backports" --download-only "linux-image-$old" "linux-headers-$old"; then
+        break
     fi
 done
-[ -n "$new" ] || { echo "$backports has no standard kernel of 7.2 or newer" >&2; exit 1; }
-get "${old:-${new%-amd64}-cloud-amd64}"
+get -t "$backports" "linux-image-$old" "linux-headers-$old"
 chroot "$root" apt-get clean
-get "$new" --download-only
-mkdir "$root/root/upgrade"
-echo "$new" >"$root/root/upgrade/release"
-mv "$root"/var/cache/apt/archives/*.deb "$root/root/upgrade"
+
+get --download-only -t "$backports" linux-image-amd64 linux-headers-amd64
+publish "$backports" 'NotAutomatic: yes' 'ButAutomaticUpgrades: yes'
+get --download-only dkms wireguard-tools drbd-utils
+publish "${backports%-backports}"
+echo "deb [trusted=yes] file:/srv/mirror ${backports%-backports} main" >"$list"

@@ -97,6 +97,11 @@ pub(crate) fn ensure_plain() -> Result<Image> {
     ensure_of(root::ensure_plain()?, |_| Ok(()), false)
 }
 
+/// The image with the kernel that a plain machine gets when it upgrades.
+pub(crate) fn ensure_upgraded_plain() -> Result<Image> {
+    ensure_of(super::kernels::upgraded_plain()?, |_| Ok(()), false)
+}
+
 fn ensure_of(
     root: root::Root,
     prepare: fn(&root::Root) -> Result<()>,

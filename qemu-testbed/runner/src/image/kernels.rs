@@ -34,9 +34,24 @@ pub(super) fn previous() -> Result<Root> {
     ensure("previous", "previous-kernel.sh", &[], "install the previous kernel")
 }
 
-/// Runs a script of the recipe, which also reads `inputs`, unless its result is cached.
+/// The root of a plain machine after it has installed the newer kernel from its mirror.
+pub(super) fn upgraded_plain() -> Result<Root> {
+    let what = "install the newer kernel of plain machines";
+    ensure_from(&root::ensure_plain()?, "upgraded", "plain/upgrade.sh", &[], what)
+}
+
 fn ensure(name: &str, script: &str, inputs: &[&str], what: &str) -> Result<Root> {
-    let stock = root::ensure()?;
+    ensure_from(&root::ensure()?, name, script, inputs, what)
+}
+
+/// Runs a script of the recipe, which also reads `inputs`, unless its result is cached.
+fn ensure_from(
+    stock: &Root,
+    name: &str,
+    script: &str,
+    inputs: &[&str],
+    what: &str,
+) -> Result<Root> {
     let (recipe, cache) = (place::recipe(), place::cache()?);
     let script = recipe.join(script);
     let mut key = Key::default();

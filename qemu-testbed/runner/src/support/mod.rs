@@ -11,6 +11,7 @@ pub(crate) mod cold;
 pub(crate) mod counters;
 pub(crate) mod counting;
 pub(crate) mod cpus;
+pub(crate) mod dkms;
 pub(crate) mod everyday;
 pub(crate) mod evidence;
 pub(crate) mod expected;

@@ -66,8 +66,7 @@ fn groups(seed: u64) -> [Group; 5] {
     let wide = Spec { size: Size { nodes, wide: Some(1), ..SIZE }, ..usual };
     let mixed = Spec { size: Size { models: cpus::MODELS, ..SIZE }, ..usual };
     let sealed = Spec { encryption: Encryption::Wireguard, ..usual };
-    let plain =
-        Spec { size: Size { nodes: 4, mem_mb: 1536, ..SIZE }, payload: Payload::Plain, ..usual };
+    let plain = Spec { size: Size { mem_mb: 1536, ..SIZE }, payload: Payload::Plain, ..usual };
     [
         Group { spec: usual, scenarios: order::unencrypted().collect() },
         Group { spec: wide, scenarios: WIDE.iter().collect() },
