@@ -18,6 +18,7 @@ mod failover;
 mod far_memory;
 mod fence;
 mod files;
+mod guide;
 mod hand_off;
 mod held;
 mod home;

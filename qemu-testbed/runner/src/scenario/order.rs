@@ -5,8 +5,8 @@
 
 use super::{
     address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
-    failed_return, failover, far_memory, fence, files, hand_off, held, home, impostor, install,
-    job, join, kill_mid_move, laptop, lend, lend_home, limits, load_killed, memory, moves,
+    failed_return, failover, far_memory, fence, files, guide, hand_off, held, home, impostor,
+    install, job, join, kill_mid_move, laptop, lend, lend_home, limits, load_killed, memory, moves,
     node_killed, pipe_node_killed, place, places, pressure, reboot, refused, remote_files, rights,
     runtime, same, saving, service, service_commands, service_faults, service_network,
     service_nodes, service_updates, siting, sockets, source_killed, speed, store, stored, suite,
@@ -147,6 +147,7 @@ const ORDER: &[&[Scenario]] = &[
     service::ALL,
     service_faults::ALL,
     service_commands::ALL,
+    guide::ALL,
     service_updates::ALL,
     &[
         long("service-network", service_network::run).packaged(),

@@ -16,6 +16,8 @@ pub(crate) mod everyday;
 pub(crate) mod evidence;
 pub(crate) mod expected;
 pub(crate) mod files;
+#[cfg(test)]
+mod guide;
 pub(crate) mod homes;
 pub(crate) mod joining;
 pub(crate) mod kills;
