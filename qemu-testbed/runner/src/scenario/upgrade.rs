@@ -2,6 +2,8 @@
 //! describes it.
 
 pub(super) mod results;
+mod samples;
+mod writers;
 
 use std::path::PathBuf;
 
@@ -15,6 +17,7 @@ use crate::support::counting;
 use crate::support::postgres::database::{self, Database, Fault};
 use crate::support::released::{has_log, install_old, is_healthy, NO_STATE, UNLOAD};
 use crate::ui::Step;
+use writers::Writers;
 
 const FINISH: &str = "clusterctl upgrade finish";
 /// The first of the job numbers that nodes take without a quorum.
@@ -26,18 +29,26 @@ pub(crate) fn build_release() -> Result<()> {
     build::released::packages().map(drop)
 }
 
-/// A job of the old release runs through the whole upgrade, and the log restarts it afterwards.
+/// A job, a checkpointed job and a service of the old release run through the whole upgrade.
+/// Afterwards the second is rolled back, and the log restarts the first.
 pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
     install_old(cluster, NO_STATE)?;
     has_log(cluster)?;
     let job = cluster.run(1, COUNTER)?;
-    let mut last = job;
+    let writers = Writers::start(cluster)?;
+    let mut last = writers.job;
     for node in 1..=cluster.len() {
-        last = upgrade(cluster, node, job, last)?;
+        last = upgrade(cluster, node, &[job, writers.job, writers.service], last)?;
         if node == 1 {
             moves_both_ways(cluster, job)?;
+            writers.moves_both_ways(cluster)?;
+        } else {
+            writers.are_protected(cluster)?;
         }
     }
+    samples::collect(cluster)?;
+    writers.finish_job(cluster)?;
+    writers.finish_service(cluster)?;
     survives_power_cut(cluster, job)
 }
 
@@ -59,7 +70,7 @@ pub(crate) fn without_log(cluster: &mut Cluster) -> Result<()> {
 
     last = finish(cluster, last)?;
     for node in 2..=cluster.len() {
-        last = upgrade(cluster, node, job, last)?;
+        last = upgrade(cluster, node, &[job], last)?;
     }
     survives_power_cut(cluster, job)?;
 
@@ -115,8 +126,7 @@ pub(crate) fn with_service(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn upgrade_under_load(db: &mut Database<'_>, node: usize) -> Result<()> {
-    db.cluster.sh(node, "clusterctl drain $(hostname) --timeout 6m")?;
-    db.cluster.sh(node, UNLOAD)?;
+    take_out(db.cluster, node)?;
     install_new(db.cluster, node, &build::last()?)?;
     is_healthy(db.cluster)?;
     has_first_instance(db)
@@ -166,18 +176,18 @@ fn cut_home_off(db: &mut Database<'_>) -> Result<()> {
 }
 
 fn take_out(cluster: &Cluster, node: usize) -> Result<()> {
-    cluster.sh(node, "clusterctl drain $(hostname)")?;
+    cluster.sh(node, "clusterctl drain $(hostname) --timeout 6m")?;
     cluster.sh(node, UNLOAD).map(drop)
 }
 
-/// Upgrades a node while `job` runs, and returns the last job number.
-fn upgrade(cluster: &mut Cluster, node: usize, job: u32, last: u32) -> Result<u32> {
+/// Upgrades a node while `jobs` run, and returns the last job number.
+fn upgrade(cluster: &mut Cluster, node: usize, jobs: &[u32], last: u32) -> Result<u32> {
     let step = Step::start(format!("upgrade node{node}"));
     take_out(cluster, node)?;
     install_new(cluster, node, &build::last()?)?;
     is_healthy(cluster)?;
     let last = numbers_follow(cluster, 1, last)?;
-    has_kept_counting(cluster, job)?;
+    jobs.iter().try_for_each(|job| has_kept_counting(cluster, *job))?;
     step.done();
     Ok(last)
 }
@@ -231,14 +241,19 @@ fn home_of(cluster: &Cluster, job: u32) -> Result<usize> {
     home.with_context(|| format!("job {job} has no home: {row}"))
 }
 
+/// Checks that the lines are the numbers from 1 on, and returns the last.
+fn counted(text: &str) -> Result<usize> {
+    let gap = text.lines().zip(1u32..).find(|(line, number)| *line != number.to_string());
+    ensure!(gap.is_none(), "a line differs from its number: {gap:?}");
+    Ok(text.lines().count())
+}
+
 fn has_kept_counting(cluster: &Cluster, job: u32) -> Result<()> {
     let row = cluster.json(1, &format!("job show {job}"))?;
     ensure!(row["state"] == "running" && row["restarts"] == 0, "the job was interrupted: {row}");
     let count = || {
         let log = cluster.sh(1, &format!("clusterctl job logs {job}"))?;
-        let gap = log.lines().zip(1u32..).find(|(line, number)| *line != number.to_string());
-        ensure!(gap.is_none(), "the job's log has a wrong line: {gap:?}");
-        Ok(log.lines().count())
+        counted(&log).with_context(|| format!("the log of job {job}"))
     };
     let before = count()?;
     eventually("the job's log to grow", SOON, || Ok((count()? > before).then_some(())))
