@@ -146,8 +146,8 @@ def conflict():
         has(finish(job, 125), f"{work}/latest has changed")
     same(sh(DIGESTS, work), before)
     has(sh(f"clusterctl job show {job}"), f"clusterctl job fetch {job}")
-    has(sh(f"clusterctl job fetch {job} {work} || true"), "is not empty")
-    has(sh(f"clusterctl job fetch {job} /fetched || true"), "Permission denied")
+    has(sh(f"! clusterctl job fetch {job} {work}"), "is not empty")
+    has(sh(f"! clusterctl job fetch {job} /fetched"), "Permission denied")
     fetch = f"cd; clusterctl job fetch {job} >/dev/null 2>&1; cd job-{job}; {DIGESTS}; rm -r $PWD"
     same(on("node3", fetch), FILES)
     stored = Path("/var/lib/holon/carried")
@@ -162,7 +162,7 @@ def gone():
         has(finish(job, 125), "job fetch")
     assert not work.exists()
     sh(f"clusterctl job fetch {job} --discard")
-    has(sh(f"clusterctl job fetch {job} {work} || true"), "discarded")
+    has(sh(f"! clusterctl job fetch {job} {work}"), "discarded")
 
 
 def exported():

@@ -25,10 +25,9 @@ PROJECT = {
 }
 
 
-def sh(line: str, status: int | None = 0, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
-    """With `status=None`, the command must fail."""
+def sh(line: str, status: int = 0, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
     done = subprocess.run(line, shell=True, capture_output=True, input=stdin, check=False)
-    is_expected = done.returncode != 0 if status is None else done.returncode == status
+    is_expected = done.returncode == status
     assert is_expected, f"{line}: {done.returncode}: {done.stdout[-500:]!r} {done.stderr!r}"
     return done
 
@@ -102,7 +101,7 @@ def moved() -> None:
 
 def refusals() -> None:
     script = "ln -s ../.. escape; touch good setid; chmod 4755 setid"
-    errors = sh(job(script), None).stderr
+    errors = sh(job(script), RUN_FAILED).stderr
     assert b"escape" in errors and b"setid" in errors, errors
     assert list(Path().iterdir()) == [Path("good")], list(Path().iterdir())
 

@@ -2,7 +2,7 @@
 
 use anyhow::{ensure, Result};
 
-use crate::support::cluster::{eventually, Cluster, SOON};
+use crate::support::cluster::{eventually, exit, Cluster, SOON};
 use crate::support::network::{between, without_loss};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with};
@@ -70,7 +70,8 @@ fn cut_off(cluster: &mut Cluster) -> Result<()> {
     ensure!(answers(cluster)?, "node2 does not answer for the address");
     cluster.sh(2, "systemctl kill --kill-whom=main -s STOP holond")?;
     between(cluster, 1, 2, Faults { down: true, ..Faults::default() })?;
-    cluster.sh(1, &format!("! clusterctl job wait {job}"))?;
+    let waited = cluster.capture(1, &format!("clusterctl job wait {job}"))?;
+    ensure!(waited.status.code() == Some(exit::NODE_LOST), "`job wait` gave {waited:?}");
     // The home answers until the job has ended.
     eventually("silence at the address", SOON * 6, || {
         cluster.sh(3, "ip neigh flush to 10.77.0.69")?;

@@ -23,7 +23,7 @@ use anyhow::{ensure, Context, Result};
 
 use crate::place;
 use crate::support::balancer::forget_failures;
-use crate::support::cluster::{as_user, eventually, Cluster, Process, SOON};
+use crate::support::cluster::{as_user, eventually, exit, Cluster, Process, SOON};
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -105,8 +105,7 @@ fn all_stay(cluster: &Cluster, processes: &[Process], reason: &str) -> Result<()
 
 /// A pause and pins keep an overloaded node's processes there, also across a restart of the daemon.
 fn holds(cluster: &mut Cluster) -> Result<()> {
-    let refused = cluster.capture(1, &as_user("clusterctl balance pause"))?;
-    ensure!(!refused.status.success(), "an ordinary user has paused balancing");
+    cluster.fails(1, &as_user("clusterctl balance pause"), exit::DENIED, "only root may")?;
     cluster.sh(2, "clusterctl balance pause")?;
     let job = Resting::start_with(cluster, "--balance", BATCH)?;
     let all = four_tasks(cluster, &job)?;

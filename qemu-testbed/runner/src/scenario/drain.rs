@@ -3,7 +3,7 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::build;
-use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{as_user, eventually, exit, Cluster, PROGRAMS, SOON};
 use crate::support::counting;
 use crate::support::ledger::{reaches, Ledger};
 use crate::support::resting::Resting;
@@ -28,8 +28,8 @@ pub(crate) fn drain(cluster: &mut Cluster) -> Result<()> {
     let process = cluster.process(3, &odd)?;
     ensure!(process.is_some_and(|p| p.node != "node2"), "{odd}, of an odd name, was overlooked");
 
-    let refused = cluster.capture(1, &format!("clusterctl migrate {id} --to node2"))?;
-    ensure!(!refused.status.success(), "a drained node took a process");
+    let migrate = format!("clusterctl migrate {id} --to node2");
+    cluster.fails(1, &migrate, exit::REFUSED, "(target-cordoned)")?;
     cluster.kill(2)?;
     cluster.sees_up(1, 2)?;
     counting::finished(cluster, 1, job, "/home/user/drain.out")?;

@@ -106,7 +106,9 @@ pub(crate) fn target_killed(cluster: &mut Cluster) -> Result<()> {
     cluster.kill(3)?;
     cluster.instance().link_clear()?;
     let output = moving.finish()?;
-    ensure!(!output.status.success(), "a move to a dead node was reported as done");
+    let said = String::from_utf8_lossy(&output.stderr);
+    let is_reported = said.contains(&format!("cannot move {id}"));
+    ensure!(!output.status.success() && is_reported, "a move to a dead node gave {output:?}");
     let process = cluster.alive(2, &id)?;
     ensure!(process.node == "node1", "{id} is on {}", process.node);
     finished(cluster, 1, job, "/home/user/target.out")?;

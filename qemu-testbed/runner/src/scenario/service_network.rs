@@ -50,7 +50,8 @@ fn link_faults(cluster: &Cluster) -> Result<()> {
     ensure!(row["service"]["health"] == "failing", "it has no link: {row}");
     everywhere(cluster, IFUP)?;
     answers(cluster)?;
-    succeeds(cluster, 3, "! clusterctl status 2>&1 | grep 'lan is down'")?;
+    let status = "said=$(clusterctl status 2>&1) || [ $? = 11 ]";
+    succeeds(cluster, 3, &format!("{status} && ! echo \"$said\" | grep 'lan is down'"))?;
     let row = cluster.json(3, "job show db")?;
     ensure!(row["restarts"] == 0, "it was restarted: {row}");
     Ok(())

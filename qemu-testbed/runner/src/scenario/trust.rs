@@ -50,7 +50,8 @@ fn refused(cluster: &Cluster, node: usize, line: &str, why: &str) -> Result<()> 
 fn callers(cluster: &mut Cluster) -> Result<()> {
     let socket = cluster.sh(1, "stat -c '%a %U:%G' /run/holon/holond.sock")?;
     ensure!(socket == "660 root:holon", "the socket is {socket}");
-    refused(cluster, 1, "setpriv --reuid 65534 --clear-groups clusterctl status", "")?;
+    let stranger = "setpriv --reuid 65534 --clear-groups clusterctl status";
+    refused(cluster, 1, stranger, "members of the group holon")?;
     let id = cluster.sh(1, &as_account(USER, "clusterctl run -- id -u"))?;
     ensure!(id == "1000", "the user's job runs as {id}");
     refused(cluster, 1, &as_account(USER, "clusterctl run --uid root -- id"), "only root may")?;

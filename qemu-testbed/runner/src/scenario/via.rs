@@ -3,6 +3,7 @@
 use anyhow::{ensure, Result};
 
 use crate::place;
+use crate::support::cluster::exit::{DENIED, REFUSED, RUN_FAILED};
 use crate::support::cluster::{as_user, Cluster, SOON};
 use crate::support::outsider::{self, authorize, OUTSIDER};
 use crate::support::scenario::{long, quick, Scenario};
@@ -17,8 +18,6 @@ pub(super) const ALL: &[Scenario] = &[
 const CLIENT: (usize, &str) = (OUTSIDER, "user");
 const PS: &str = "clusterctl --via lab ps";
 /// Exit statuses.
-const REFUSED: i32 = 5;
-const DENIED: i32 = 9;
 const TERMINATED: i32 = 143;
 const SSH_FAILED: i32 = 255;
 
@@ -84,7 +83,7 @@ fn keys(cluster: &mut Cluster) -> Result<()> {
     client(cluster, "ssh -n lab touch intruder", DENIED)?;
     client(cluster, "ssh -n -W node1:22 lab", SSH_FAILED)?;
     run_cases(cluster, "~", "policy")?;
-    client(cluster, "! clusterctl --via lab run --uid root -- touch ~/intruder", 0)?;
+    does_not_run(cluster, "--uid root", "cannot run a job as another user")?;
     let job = cluster.run_as_root(1, "-- sleep 100000")?;
     client(cluster, &format!("clusterctl --via lab job kill {job}"), DENIED)?;
     cluster.sh(1, &format!("clusterctl job kill {job}"))?;
@@ -93,7 +92,7 @@ fn keys(cluster: &mut Cluster) -> Result<()> {
     for role in ["--lend", "--store 1G"] {
         cluster.sh(1, &format!("{add} --user user {role}"))?;
         client(cluster, PS, DENIED)?;
-        client(cluster, "! clusterctl --via lab run -- touch ~/intruder", 0)?;
+        does_not_run(cluster, "", "this key may not borrow")?;
     }
     cluster.sh(1, "! test -e ~user/intruder")?;
     let list = cluster.json(1, "key list --user user")?;
@@ -118,8 +117,17 @@ fn stays_locked(cluster: &Cluster, key: &str) -> Result<()> {
     client(cluster, "ssh -n lab true", SSH_FAILED)
 }
 
+fn does_not_run(cluster: &Cluster, options: &str, why: &str) -> Result<()> {
+    let line = format!("clusterctl --via lab run {options} -- touch ~/intruder");
+    cluster.fails(OUTSIDER, &as_client(&line), RUN_FAILED, why)
+}
+
 fn client(cluster: &Cluster, line: &str, status: i32) -> Result<()> {
-    exits(cluster, OUTSIDER, &as_user(&format!("mkdir -p empty && cd empty && {line}")), status)
+    exits(cluster, OUTSIDER, &as_client(line), status)
+}
+
+fn as_client(line: &str) -> String {
+    as_user(&format!("mkdir -p empty && cd empty && {line}"))
 }
 
 fn exits(cluster: &Cluster, node: usize, line: &str, status: i32) -> Result<()> {

@@ -30,6 +30,14 @@ const FETCHED: Duration = Duration::from_secs(300);
 /// Where the guests have the programs of `qemu-testbed/scenario/programs`.
 pub(crate) const PROGRAMS: &str = "/usr/lib/holon-testbed";
 
+/// Exit statuses of `clusterctl`.
+pub(crate) mod exit {
+    pub(crate) const REFUSED: i32 = 5;
+    pub(crate) const DENIED: i32 = 9;
+    pub(crate) const RUN_FAILED: i32 = 125;
+    pub(crate) const NODE_LOST: i32 = 245;
+}
+
 /// A row of `clusterctl ps -o json`.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Process {
@@ -180,6 +188,18 @@ impl Cluster {
     /// Runs a shell command as root, and returns its status and output even if it fails.
     pub(crate) fn capture(&self, node: usize, line: &str) -> Result<Output> {
         self.ssh[node - 1].capture(line)
+    }
+
+    /// Runs a shell command as root that must exit with `status`, and give `why` on stderr. Any
+    /// other failure, such as a mistyped option, is an error.
+    pub(crate) fn fails(&self, node: usize, line: &str, status: i32, why: &str) -> Result<()> {
+        let output = self.capture(node, line)?;
+        let said = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.code() == Some(status) && said.contains(why),
+            "node{node}: `{line}` should exit with {status} and say {why:?}, but gave {output:?}"
+        );
+        Ok(())
     }
 
     /// Like [`Self::capture`], but gives up after `limit` with exit status 124.

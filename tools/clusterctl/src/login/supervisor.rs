@@ -126,8 +126,9 @@ mod tests {
         let _output = order(&front, "/bin/sh", "exec sleep 600");
         let started = front.receive::<Report>().expect("valid").expect("a report");
         match sys::signal_group(started.fds[0].as_fd(), Signal::SIGTERM) {
-            // The build host is older than Linux 6.9.
-            Err(nix::errno::Errno::EINVAL) => return,
+            Err(nix::errno::Errno::EINVAL) => {
+                return holon_simkit::privileges::skip("it needs Linux 6.9 or newer");
+            }
             sent => sent.expect("sent"),
         }
         assert_eq!(report(&front), Report::Ended(libc::SIGTERM));

@@ -3,7 +3,7 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::support::balancer::forget_failures;
-use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::cluster::{as_user, eventually, exit, Cluster, SOON};
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, Scenario};
 
@@ -75,8 +75,8 @@ fn owner_comes_and_goes(cluster: &Cluster) -> Result<()> {
     cluster.sh(2, OWNER_RETURNS)?;
     refusals_become(cluster, "null owner-active never")?;
     has_guests(cluster, &[batch.job, sleeper.job], false)?;
-    let refused = cluster.capture(1, &format!("clusterctl migrate {id} --to node2"))?;
-    ensure!(!refused.status.success(), "node2 has taken a guest while its owner is active");
+    let migrate = format!("clusterctl migrate {id} --to node2");
+    cluster.fails(1, &migrate, exit::REFUSED, "(target-cordoned)")?;
     cluster.sees_on(1, &id, 1)?;
     // The next daemon finds the module's gate closed, and must not take that for a cordon.
     cluster.sh(2, "systemctl restart holond")?;

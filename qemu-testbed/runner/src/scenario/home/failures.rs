@@ -99,7 +99,9 @@ pub(crate) fn nodes(cluster: &mut Cluster) -> Result<()> {
     for step in [Step::Copying, Step::Restoring] {
         let mover = interrupt(cluster, worker.0, 2, step)?;
         cluster.kill(2)?;
-        ensure!(!mover.finish()?.status.success(), "{step:?}: the move has succeeded");
+        let output = mover.finish()?;
+        let is_reported = String::from_utf8_lossy(&output.stderr).contains("cannot move job");
+        ensure!(!output.status.success() && is_reported, "{step:?}: the move gave {output:?}");
         ensure!(settled(cluster, worker.0)? == 1, "{step:?}: the job has left node1");
         worker.works(cluster)?;
         revive(cluster, 2)?;

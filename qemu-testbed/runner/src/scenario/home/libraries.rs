@@ -37,7 +37,8 @@ fn portable(cluster: &Cluster) -> Result<()> {
     let size = format!("stat -c %s {differing}");
     let by_path = cluster.sh(2, &format!("clusterctl job exec --cwd / {job} -- {size}"))?;
     ensure!(by_path == cluster.sh(2, &size)?, "the paths do not lead to the new versions");
-    cluster.sh(2, &format!("! clusterctl job exec --cwd / {job} -- ls /.replaced"))?;
+    let list = format!("clusterctl job exec --cwd / {job} -- ls /.replaced");
+    cluster.fails(2, &list, 2, "cannot open directory '/.replaced': Permission denied")?;
     // Other nodes reach the copies through holonfs.
     cluster.migrate(&cluster.find(2, job, "cat")?, 1)?;
     worker.works(cluster)?;
