@@ -102,9 +102,12 @@ $(RUST_OBJ): rust
 	objcopy --remove-section=.eh_frame --remove-section=.rela.eh_frame \
 		--remove-section=.comment --remove-section=.llvmbc --remove-section=.llvmcmd $@.tmp
 ifeq ($(PROFILE),release)
-	sh $(SRC)/shim/probe/frames.sh $@.tmp $(FRAME_LEN_MAX)
-	sh $(SRC)/shim/probe/depth.sh $@.tmp 5rswap5owner5fault $(FAULT_DEPTH_MAX)
-	sh $(SRC)/shim/probe/depth.sh $@.tmp 5holon4proc4dump $(DUMP_DEPTH_MAX)
+# With a section for each function, objdump is slow, so the checks share one listing.
+	objdump -dr --no-show-raw-insn $@.tmp >$@.listing
+	sh $(SRC)/shim/probe/frames.sh $@.listing $(FRAME_LEN_MAX)
+	sh $(SRC)/shim/probe/depth.sh $@.listing 5rswap5owner5fault $(FAULT_DEPTH_MAX)
+	sh $(SRC)/shim/probe/depth.sh $@.listing 5holon4proc4dump $(DUMP_DEPTH_MAX)
+	rm $@.listing
 else
 # Without LTO, generic functions remain whose names are too long for objtool and kallsyms.
 	nm $@.tmp | awk 'length($$3) > 400 && !seen[$$3]++ { print $$3, substr($$3, 1, 380) "_" NR }' \

@@ -1,9 +1,10 @@
 #!/bin/sh
-# depth.sh OBJECT NAME LIMIT: refuses an object in which the frames below the function whose symbol
+# depth.sh LISTING NAME LIMIT: refuses an object in which the frames below the function whose symbol
 # has NAME in it can add up to more than LIMIT bytes: a fault may come deep in a system call, and
 # the network's own code is still below. Calls through pointers are not followed.
+# LISTING is the output of `objdump -dr --no-show-raw-insn`.
 set -eu
-objdump -dr --no-show-raw-insn "$1" | awk -v name="$2" -v limit="$3" '
+awk -v name="$2" -v limit="$3" '
 function hex(text,   i, value) {
 	value = 0
 	for (i = 1; i <= length(text); i++)
@@ -51,4 +52,4 @@ END {
 	for (f = root; f in frame; f = next_of[f])
 		print "  " frame[f] " " f
 	exit 1
-}'
+}' <"$1"

@@ -1,8 +1,9 @@
 #!/bin/sh
-# frames.sh OBJECT LIMIT: refuses functions whose stack frame is larger than LIMIT bytes. A kernel
+# frames.sh LISTING LIMIT: refuses functions whose stack frame is larger than LIMIT bytes. A kernel
 # stack has 16 KiB for everything; the C compiler has such a check of its own, rustc has none.
+# LISTING is the output of `objdump -dr --no-show-raw-insn`.
 set -eu
-objdump -d --no-show-raw-insn "$1" | awk -v limit="$2" '
+awk -v limit="$2" '
 function hex(text,   i, value) {
 	value = 0
 	for (i = 1; i <= length(text); i++)
@@ -23,4 +24,4 @@ END {
 			bad = 1
 		}
 	exit bad
-}'
+}' <"$1"
