@@ -278,6 +278,9 @@ pub(crate) struct Up {
     /// Install the packages of the last build instead of building
     #[arg(long, conflicts_with = "bare")]
     pub no_build: bool,
+    /// Install missing host packages without asking
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// Arguments of `exec`.

@@ -174,6 +174,9 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
     if args.incremental {
         build::prefer_incremental();
     }
+    if args.yes {
+        host::prepare(Consent::Given)?;
+    }
     let (seed, encryption) = (args.seed, args.encryption);
     up::up(dir, Spec { size, seed, payload, encryption, balance: Balance::All })?.detach()
 }
