@@ -140,9 +140,9 @@ pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "rm -r /tmp/of-root").map(drop)
 }
 
-/// Ordinary jobs leave with their files, keep writing, and return. Those that cooperate stay.
+/// An ordinary job leaves with its files on request. Those that cooperate stay.
 pub(crate) fn carry(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "drain/carry.py round_trip on_request locks shared")
+    play(cluster, "drain/carry.py on_request locks shared")
 }
 
 /// A job with files leaves a node with Linux 6.18 for one with the newest kernel, and returns.

@@ -1,12 +1,43 @@
-//! Readers of held output see each byte once.
+//! Readers of held output see each byte once, and clients of a job in tandem each reply.
 
 use anyhow::{ensure, Context, Result};
 
 use crate::place;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::ledger::{is_protected, is_protected_in, reaches, Ledger};
+use crate::support::redis::Redis;
 
 const DICE: &str = "python3 -S dice.py";
+
+/// In one power cut, a job continues from its checkpoint, and the client of a server in tandem
+/// keeps its connection. Neither job carries a directory, so node1 returns with a fresh disk.
+pub(crate) fn takeover(cluster: &mut Cluster) -> Result<()> {
+    let script = place::repo().join("qemu-testbed/scenario/checkpoint/dice.py");
+    cluster.push(1, &script, "/var/tmp/dice.py")?;
+    let python = "--cwd /tmp -- python3 -Sc \"$(cat /var/tmp/dice.py)\"";
+    let dice = cluster.run(1, &format!("--checkpoint-every 1h {python}"))?;
+    let redis = Redis::start(cluster, "--tandem", "lasting")?;
+    redis.answers(cluster, 2)?;
+    for job in [dice, redis.server] {
+        is_protected(cluster, 2, job, |_| true)?;
+    }
+    reaches(cluster, 2, dice, 5)?;
+    let saved = cluster.sh(2, &format!("clusterctl job logs {dice}"))?;
+    cluster.sh(2, &as_user(&format!("clusterctl checkpoint {dice}")))?;
+
+    cluster.kill(1)?;
+    for job in [dice, redis.server] {
+        let row = is_protected(cluster, 2, job, |row| row["home"] != "node1")?;
+        ensure!(row["restarts"] == 1, "it was not restored exactly once: {row}");
+    }
+    redis.answers(cluster, 2).context("after the power cut")?;
+    redis.finish(cluster)?;
+    // A job that had started afresh would have thrown other numbers.
+    let log = Ledger::finish(cluster, 2, dice)?;
+    ensure!(log.starts_with(&saved), "it has saved\n{saved}\nbut printed\n{log}");
+    check_sums(&log)?;
+    cluster.start(1)
+}
 
 /// A job with `--hold-output` and one with `--tandem` are followed through a power cut of their
 /// home. Then the first is rolled back, and the second moves. The command of the second leaves its

@@ -4,7 +4,7 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::joining::{self, is_healthy, INIT};
-use crate::support::network;
+use crate::support::{counting, network};
 use crate::switch::Faults;
 
 const CREATE: &str = "clusterctl token create";
@@ -48,6 +48,7 @@ pub(crate) fn grow(cluster: &mut Cluster) -> Result<()> {
     let found = ["good: 3 nodes", "node3 is reachable", "features as node1, node3", "on node3"];
     passes(cluster, 2, "holond check", &found)?;
     passes(cluster, 2, &as_user("/usr/sbin/holond check"), &["may not read all"])?;
+    moves_through_wireguard(cluster)?;
 
     isolate(cluster, 1, true)?;
     runs(cluster, job, 2, 1)?;
@@ -60,6 +61,15 @@ pub(crate) fn grow(cluster: &mut Cluster) -> Result<()> {
     runs(cluster, job, 2, 1)?;
     end(cluster, job)?;
     joining::restore(cluster)
+}
+
+fn moves_through_wireguard(cluster: &Cluster) -> Result<()> {
+    const FILE: &str = "/home/user/joined.out";
+    let encryption = cluster.json(1, "status")?["encryption"].take();
+    ensure!(encryption["mode"] == "wireguard", "a new cluster has the encryption {encryption}");
+    let job = cluster.run(1, &format!("-- {}", counting::command(FILE)))?;
+    cluster.migrate(&cluster.find(1, job, "counter")?, 2)?;
+    counting::finished(cluster, 1, job, FILE)
 }
 
 /// The founder is removed while it is up and joins again, another node is lost for good, and the

@@ -61,21 +61,11 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     outsider::rejoin(cluster)
 }
 
-/// Jobs are isolated, return unharmed if they exceed a limit, and deliver no late results.
-pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
+/// A job is isolated at the lender, and its output and files come home.
+pub(crate) fn result(cluster: &mut Cluster) -> Result<()> {
     prepare(cluster)?;
-    cluster.push(
-        1,
-        &place::repo().join("qemu-testbed/scenario/checkpoint/lent.py"),
-        "/var/tmp/lent.py",
-    )?;
     cluster.sh(OUTSIDER, "touch /home/user/private")?;
-    refusals(cluster)?;
-    works_in_a_groups_directory(cluster)?;
-    // They must know their own UID before they leave.
     let look = start(cluster, "look")?;
-    let greedy: Vec<u32> =
-        EXCESSES.iter().map(|(task, _)| start(cluster, task)).collect::<Result<_>>()?;
     let env =
         cluster.sh(1, &as_user(&format!("SECRET=1 clusterctl job exec --cwd / {look} env")))?;
     ensure!(!env.contains("SECRET"), "a lender's code could read this environment:\n{env}");
@@ -85,6 +75,20 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
         format!("clusterctl job wait {look} && clusterctl job logs {look} && cat lent-look/result");
     let said = cluster.sh(1, &as_user(&line))?;
     ensure!(said.ends_with("started\nisolated\nmade at the lender"), "the results: {said}");
+    cluster.sh(OUTSIDER, "systemctl stop lend")?;
+    is_clean(cluster)?;
+    cluster.sh(1, "rm -r ~user/lent-look")?;
+    outsider::rejoin(cluster)
+}
+
+/// Jobs return unharmed if they exceed a limit, and deliver no late results.
+pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
+    prepare(cluster)?;
+    refusals(cluster)?;
+    works_in_a_groups_directory(cluster)?;
+    let greedy: Vec<u32> =
+        EXCESSES.iter().map(|(task, _)| start(cluster, task)).collect::<Result<_>>()?;
+    lend(cluster, "--cpus 1 --memory 64M --disk 128M")?;
     for (job, (_, why)) in greedy.into_iter().zip(EXCESSES) {
         says(cluster, job, why)?;
         ends_at_home(cluster, job)?;
@@ -149,6 +153,8 @@ fn late_result(cluster: &Cluster) -> Result<()> {
 }
 
 fn prepare(cluster: &Cluster) -> Result<()> {
+    let script = place::repo().join("qemu-testbed/scenario/checkpoint/lent.py");
+    cluster.push(1, &script, "/var/tmp/lent.py")?;
     outsider::own_cluster(cluster)?;
     outsider::authorize(cluster, (OUTSIDER, "root"), 1, "lab", "--lend")
 }
@@ -160,6 +166,7 @@ fn lend(cluster: &Cluster, limits: &str) -> Result<()> {
     cluster.sh(OUTSIDER, &line).map(drop)
 }
 
+/// Call this before [`lend`], because the task must know its own UID before it leaves.
 fn start(cluster: &Cluster, task: &str) -> Result<u32> {
     let directory = format!("/home/user/lent-{task}");
     cluster.sh(1, &as_user(&format!("mkdir -p {directory} && cp /var/tmp/lent.py {directory}")))?;

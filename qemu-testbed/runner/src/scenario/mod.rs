@@ -69,6 +69,7 @@ mod threads;
 mod tree;
 mod trust;
 mod upgrade;
+mod upgrade_state;
 mod vfork_refused;
 mod via;
 mod volume;

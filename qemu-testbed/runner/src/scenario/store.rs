@@ -11,21 +11,45 @@ const DATA: &str = "/home/user/.local/share/holon";
 const NOT_FOUND: i32 = 3;
 const REFUSED: i32 = 5;
 
+/// A job ends in an encrypted copy on another machine, and continues from it.
+pub(super) fn round_trip(cluster: &mut Cluster) -> Result<()> {
+    outsider::authorize(cluster, (1, "user"), OUTSIDER, "vault", "--store 200M")?;
+    let (ledger, job) = start(cluster)?;
+    store(cluster, &format!("save {job} vault --as sim --stop"))?;
+    cluster.ended(1, job, SOON)?;
+    let copy = format!("{DATA}/store/vault/sim.age");
+    cluster.sh(OUTSIDER, &format!("test -s {copy} && ! grep -qF ledger.py {copy}"))?;
+    restore(cluster, &ledger)?;
+    [1, OUTSIDER].into_iter().try_for_each(|node| {
+        remove_files(cluster, node)?;
+        outsider::revoke(cluster, node)
+    })
+}
+
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     outsider::own_cluster(cluster)?;
     outsider::authorize(cluster, (1, "user"), OUTSIDER, "vault", "--store 200M")?;
     outsider::authorize(cluster, (OUTSIDER, "user"), 1, "lab", "--lend --borrow")?;
-    let ledger = Ledger::new(cluster, 1, "stored", 6)?;
-    let start = format!("cd stored && clusterctl run -d --portable -- {}", ledger.command());
-    let job = cluster.sh(1, &as_user(&start))?.parse()?;
-    reaches(cluster, 1, job, 2)?;
+    let (ledger, job) = start(cluster)?;
     at_lender(cluster, job).with_context(|| {
         format!("the lender printed {:?}", cluster.sh(OUTSIDER, "cat ~user/lend.log"))
     })?;
     at_cluster(cluster, job, &ledger)?;
     bad_copies(cluster)?;
-    cluster.sh(1, &as_user(&format!("rm -rf {DATA} .config/holon stored stored.*")))?;
+    remove_files(cluster, 1)?;
     outsider::rejoin(cluster)
+}
+
+fn start(cluster: &Cluster) -> Result<(Ledger, u32)> {
+    let ledger = Ledger::new(cluster, 1, "stored", 6)?;
+    let start = format!("cd stored && clusterctl run -d --portable -- {}", ledger.command());
+    let job = cluster.sh(1, &as_user(&start))?.parse()?;
+    reaches(cluster, 1, job, 2)?;
+    Ok((ledger, job))
+}
+
+fn remove_files(cluster: &Cluster, node: usize) -> Result<()> {
+    cluster.sh(node, &as_user(&format!("rm -rf {DATA} .config/holon stored stored.*"))).map(drop)
 }
 
 fn store(cluster: &Cluster, words: &str) -> Result<Value> {
@@ -73,6 +97,11 @@ fn at_cluster(cluster: &Cluster, job: u32, ledger: &Ledger) -> Result<()> {
     store(cluster, &format!("put {DATA}/spool/* vault"))?;
     let items = store(cluster, "list vault")?["items"].take();
     ensure!(items[0]["name"] == "sim" && items[1].is_null(), "the space has {items}");
+    restore(cluster, ledger)
+}
+
+/// Continues the copy `sim`, which has to give the results of an undisturbed run.
+fn restore(cluster: &Cluster, ledger: &Ledger) -> Result<()> {
     let job = serde_json::from_value(store(cluster, "restore sim vault")?["job"].take())?;
     let output = Ledger::finish(cluster, 1, job)?;
     ensure!(output == ledger.output, "the restored job printed\n{output}");

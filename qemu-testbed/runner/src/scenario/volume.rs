@@ -54,6 +54,31 @@ pub(crate) fn disk(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(3, &format!("sh {ISCSI} unexport && rm /var/tmp/shared-disk.img")).map(drop)
 }
 
+/// A service whose node is cut off continues on the other copy of its mirror, with its address.
+pub(crate) fn failover(cluster: &mut Cluster) -> Result<()> {
+    const ADDRESS: &str = "10.77.0.122";
+    (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
+    cluster.sh(3, "clusterctl volume create data --mirror node1,node2 --size 20M")?;
+    let job = start_with(cluster, &format!("--addr {ADDRESS}/24"))?;
+    let ping = format!("ping -c 1 -W 2 {ADDRESS}");
+    succeeds(cluster, 3, &ping)?;
+    is_whole(cluster)?;
+
+    isolate_node1(cluster, true)?;
+    writes(cluster, 2, job)?;
+    succeeds(cluster, 3, &ping)?;
+    let (before, after) = (synced(cluster, 1, job)?, synced(cluster, 2, job)?);
+    ensure!(!before.is_empty(), "the log on node1 is empty");
+    isolate_node1(cluster, false)?;
+    (1..=3).try_for_each(|node| cluster.sees_up(node, 3))?;
+    is_whole(cluster)?;
+    finish(cluster, job)?;
+    (1..=2).try_for_each(|node| {
+        has_lines(cluster, node, IMAGE, &format!("{before}\n{after}"))?;
+        cluster.sh(node, &format!("rm {IMAGE}")).map(drop)
+    })
+}
+
 /// The primary of a mirror is cut off and returns. Then its copy is replaced by one on node3.
 pub(crate) fn mirror(cluster: &mut Cluster) -> Result<()> {
     (1..=3).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
@@ -244,8 +269,12 @@ fn refused(cluster: &Cluster, node: usize, line: &str, why: &str) -> Result<()> 
 }
 
 fn start(cluster: &Cluster) -> Result<u32> {
+    start_with(cluster, "")
+}
+
+fn start_with(cluster: &Cluster, more: &str) -> Result<u32> {
     let options = "--name writer --restart always --on node1 --uid user --volume data";
-    let job = cluster.run_as_root(1, &format!("{options} -- sh -c '{WRITER}'"))?;
+    let job = cluster.run_as_root(1, &format!("{options} {more} -- sh -c '{WRITER}'"))?;
     writes(cluster, 1, job).map(|()| job)
 }
 

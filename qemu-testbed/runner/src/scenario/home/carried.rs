@@ -5,9 +5,14 @@ use anyhow::{ensure, Result};
 use crate::support::cluster::Cluster;
 use crate::support::scripts::play;
 
-/// Results end up in the original directory, or can be fetched if that has changed or is gone.
+/// Results end up in the original directory, or can be fetched if the user has changed a file.
+pub(super) fn results(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "checkpoint/carry.py write_back conflict")
+}
+
+/// Results arrive after a return or an export, and can be fetched if the original is gone.
 pub(super) fn directory(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "checkpoint/carry.py refusals write_back round_trip conflict gone exported")
+    play(cluster, "checkpoint/carry.py refusals round_trip gone exported")
 }
 
 /// What was kept can be listed, delivered, recovered and freed, and a copy keeps restrictions. One

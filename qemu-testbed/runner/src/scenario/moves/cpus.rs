@@ -10,8 +10,6 @@ use crate::support::resting::Resting;
 type Case = fn(&Cluster) -> Result<()>;
 
 const CASES: &[(&str, Case)] = &[
-    ("status", names_the_differences),
-    ("xmm", |cluster| keeps_registers(cluster, OLD, "xmm", "2 3 1")),
     ("ymm", |cluster| keeps_registers(cluster, AMD, "ymm", "2 3")),
     ("small signal frame", |cluster| keeps_registers(cluster, OLD, "xmm-handler", "2")),
     ("large signal frame", |cluster| keeps_registers(cluster, INTEL, "ymm-handler", "3")),
@@ -21,9 +19,15 @@ const CASES: &[(&str, Case)] = &[
     }),
     ("late CPUID", returns_from_newer_cpus),
     ("LZCNT", |cluster| is_refused(cluster, INTEL, "extensions late", OLD, "abm")),
-    ("trap", returns_for_an_instruction),
     ("no node", waits_for_a_node),
 ];
+
+/// A process visits all three models, and another one returns for an instruction.
+pub(crate) fn round_trip(cluster: &mut Cluster) -> Result<()> {
+    names_the_differences(cluster)?;
+    keeps_registers(cluster, OLD, "xmm", "2 3 1")?;
+    returns_for_an_instruction(cluster)
+}
 
 /// A case that fails does not hold up the others.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
