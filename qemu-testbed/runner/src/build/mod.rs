@@ -71,8 +71,11 @@ fn join<T>(thread: thread::ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
 /// What the host's own compilers make: packs the tools, and gives the programs for scenarios.
 fn host_side() -> Result<Vec<(String, PathBuf)>> {
     let built = tools::build()?;
-    packages::pack(&packages::of_tools(&built.tools), &packages_dir().join(TOOLS))?;
-    let mut programs = programs::build()?;
+    let mut programs = thread::scope(|scope| {
+        let programs = scope.spawn(programs::build);
+        packages::pack(&packages::of_tools(&built.tools), &packages_dir().join(TOOLS))?;
+        join(programs)
+    })?;
     programs.extend(built.tests);
     Ok(programs)
 }
