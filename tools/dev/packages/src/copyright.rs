@@ -193,8 +193,9 @@ fn notice(line: &str) -> Option<&str> {
     let holder = ["(c)", "(C)", "©"].iter().find_map(|sign| rest.strip_prefix(sign));
     let holder = holder.or(rest.starts_with(|it: char| it.is_ascii_digit()).then_some(rest))?;
     // The GPL has a notice for its own text, and licences show how to write one.
-    let is_other = holder.contains("Free Software Foundation") || holder.contains("<year>");
-    (!is_other && !holder.is_empty()).then_some(holder.trim())
+    let is_other =
+        ["Free Software Foundation", "<year>", "YEAR"].iter().any(|it| holder.contains(it));
+    (!is_other && holder.contains(char::is_alphabetic)).then_some(holder.trim())
 }
 
 /// Converts an SPDX expression, or Cargo's older list with slashes.
@@ -219,6 +220,8 @@ mod tests {
     fn templates_and_prose_are_not_notices() {
         assert_eq!(notice("// Copyright (C) 2018 Anna"), Some("2018 Anna"));
         assert_eq!(notice("Copyright 2020 Anna"), Some("2020 Anna"));
+        assert_eq!(notice("Copyright (c)  YEAR  YOUR NAME."), None);
+        assert_eq!(notice("Copyright (c) 2015"), None);
         assert_eq!(notice("   Copyright [yyyy] [name of copyright owner]"), None);
         assert_eq!(notice("Copyright in this project is retained by its contributors"), None);
     }
