@@ -280,15 +280,20 @@ fn a_jobs_move_goes_on_past_a_refusal() {
 /// Scripts parse this output, so the same state must still print exactly as it was released.
 #[test]
 fn released_json_is_printed_unchanged() {
-    assert_printed_unchanged("format-2", "4");
-    assert_printed_unchanged("format-3", "8");
+    let top = concat!(env!("CARGO_MANIFEST_DIR"), "/../holond/tests/released");
+    let all = std::fs::read_dir(top).expect("the samples").flatten();
+    let all: Vec<_> = all.map(|it| it.path().join("json")).filter(|it| it.exists()).collect();
+    assert!(all.len() >= 3, "{all:?}");
+    all.iter().for_each(|samples| assert_printed_unchanged(samples));
 }
 
-fn assert_printed_unchanged(format: &str, module: &str) {
+fn assert_printed_unchanged(samples: &std::path::Path) {
     fn parse<T: serde::de::DeserializeOwned>(text: &str) -> T {
         serde_json::from_str(text).expect("a sample parses")
     }
-    let samples = format!("{}/../holond/tests/released/{format}/json", env!("CARGO_MANIFEST_DIR"));
+    let versions = std::fs::read_to_string(samples.join("version.json")).expect("read");
+    let versions: std::collections::HashMap<String, String> = parse(&versions);
+    let [tool, holond, module] = ["clusterctl", "holond", "module"].map(|it| &versions[it]);
     let daemon = StandIn::new();
     let mut count = 0;
     for entry in std::fs::read_dir(samples).expect("the samples") {
@@ -301,7 +306,7 @@ fn assert_printed_unchanged(format: &str, module: &str) {
             "node-list" => Reply::Nodes(parse(&sample)),
             "ps" => Reply::Processes(parse(&sample)),
             "status" => Reply::Status(parse(&sample)),
-            "version" => Reply::Version { daemon: "0.1.0".into(), module: module.into() },
+            "version" => Reply::Version { daemon: holond.clone(), module: module.clone() },
             other => panic!("no test for the sample {other}"),
         };
         let words: Vec<&str> = name.split('-').chain(["-o", "json"]).collect();
@@ -309,8 +314,8 @@ fn assert_printed_unchanged(format: &str, module: &str) {
         daemon.asked().0.send(&reply).expect("sent");
         let printed = child.wait_with_output().expect("ended").stdout;
         let own_version = concat!(r#""clusterctl":""#, env!("CARGO_PKG_VERSION"));
-        let expected = sample.replace(r#""clusterctl":"0.1.0"#, own_version);
-        assert_eq!(String::from_utf8_lossy(&printed), expected, "{format}: {name}");
+        let expected = sample.replace(&format!(r#""clusterctl":"{tool}"#), own_version);
+        assert_eq!(String::from_utf8_lossy(&printed), expected, "{}", path.display());
         count += 1;
     }
     assert_eq!(count, 6);

@@ -24,6 +24,8 @@ pub mod names;
 mod patch;
 mod plan;
 pub mod publish;
+#[cfg(test)]
+mod released_tests;
 mod restore;
 mod site;
 mod staging;

@@ -1,6 +1,10 @@
 //! Starts the daemon's state from the data that released versions stored (`tests/released`).
 
+pub(crate) mod clusters;
+mod node;
+
 use crate::cluster::membership;
+use crate::cluster::record::JobRecord;
 use crate::cluster::table::store;
 use crate::config::{Config, Encryption};
 use crate::daemon::Daemon;
@@ -8,10 +12,13 @@ use crate::job::list;
 use crate::node::Node;
 use crate::wireguard::Tunnel;
 use holon_api::rows::EventRow;
+use holon_simkit::samples;
 use serde_json::{json, Value};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 fn samples() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
@@ -24,34 +31,50 @@ fn file_names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// A writable copy of a sample.
+/// Loads a state directory as the daemon does when it starts, except for the log.
+fn start_in(dir: &Path, config: &str, name: &str) -> Arc<Daemon> {
+    let config = Config::parse(config, name).expect("a valid file");
+    let daemon = Daemon::new(Node::new(config, Err("no module".into()), dir), Tunnel::default());
+    membership::persist::load(&daemon.cluster).expect("the members are loaded");
+    store::load(&daemon.cluster);
+    daemon
+}
+
+/// A writable copy of a sample of node1.
 struct StateDir(tempfile::TempDir);
 
 impl StateDir {
     fn copy_of(sample: &str) -> Self {
-        let dir = tempfile::tempdir().expect("created");
-        let from = samples().join(sample);
-        for name in file_names(&from).into_iter().filter(|name| from.join(name).is_file()) {
-            fs::copy(from.join(&name), dir.path().join(&name)).expect("copied");
-        }
-        Self(dir)
+        Self(samples::copy_of(&samples().join(sample)))
     }
 
-    /// Loads it as the daemon does when it starts.
     fn start(&self) -> Arc<Daemon> {
         // The first sample has no configuration of its own.
         let text = fs::read_to_string(self.0.path().join("nodes.toml"))
             .or_else(|_| fs::read_to_string(samples().join("format-2/nodes.toml")))
             .expect("read");
-        let config = Config::parse(&text, "node1").expect("a valid file");
-        let daemon = Daemon::new(
-            Node::new(config, Err("no module".into()), self.0.path()),
-            Tunnel::default(),
-        );
-        membership::persist::load(&daemon.cluster).expect("the members are loaded");
-        store::load(&daemon.cluster);
-        daemon
+        start_in(self.0.path(), &text, "node1")
     }
+}
+
+/// Checks that the JSON of `value` has all of `stored`. Its objects may have further fields.
+#[track_caller]
+pub(crate) fn assert_keeps(value: &impl serde::Serialize, stored: &Value) {
+    fn loss(ours: &Value, stored: &Value, at: &str) -> Option<String> {
+        match (ours, stored) {
+            (Value::Object(_), Value::Object(fields)) => {
+                fields.iter().find_map(|(name, it)| loss(&ours[name], it, &format!("{at}.{name}")))
+            }
+            (Value::Array(ours), Value::Array(stored)) if ours.len() == stored.len() => {
+                let mut pairs = ours.iter().zip(stored).enumerate();
+                pairs.find_map(|(index, it)| loss(it.0, it.1, &format!("{at}[{index}]")))
+            }
+            _ => (ours != stored).then(|| format!("{at} is {ours} instead of {stored}")),
+        }
+    }
+    // Numbers of 128 bits become a `Value` only by way of their text.
+    let ours = serde_json::from_str(&serde_json::to_string(value).expect("JSON")).expect("JSON");
+    assert_eq!(loss(&ours, stored, ""), None);
 }
 
 /// Checks what `job list --all` shows, also after this version has rewritten the table.
@@ -71,10 +94,22 @@ fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
 
 #[test]
 fn every_sample_has_a_test() {
-    assert_eq!(
-        file_names(&samples()),
-        ["README.md", "checkpoint-1", "format-1", "format-2", "format-3"]
-    );
+    const NAMED: [&str; 4] = ["README.md", "format-1", "format-2", "format-3"];
+    const FILES: &str = "addresses carried cordon kept log machines stamp stream table upgraded \
+                         workspaces writes";
+    for name in file_names(&samples()) {
+        let path = samples().join(&name);
+        let is_tested = match name.split_once('-') {
+            _ if NAMED.contains(&&*name) => true,
+            Some(("format", _)) => path.join("peers").exists(),
+            Some(("checkpoint", _)) => path.join("job.ckpt").exists(),
+            Some(("files", _)) => {
+                file_names(&path).iter().all(|it| FILES.split(' ').any(|known| known == it))
+            }
+            _ => false,
+        };
+        assert!(is_tested, "{name}");
+    }
 }
 
 #[test]
@@ -119,7 +154,7 @@ fn format_2() {
     assert_eq!(account.groups, [787, 1000]);
     assert!(account.group_names.expect("stored").contains(&(787, "holon".into())));
 
-    assert_events(&daemon, "format-2", 6);
+    assert_events(&daemon, &samples().join("format-2"), 6);
 }
 
 #[test]
@@ -163,15 +198,14 @@ fn format_3() {
     assert!(state.jobs.all().all(|job| job.unknown.is_empty()), "every field is still understood");
     assert_eq!(state.jobs.get(1).and_then(|job| job.hostname.as_deref()), Some("node2"));
     drop(state);
-    assert_events(&daemon, "format-3", 21);
+    assert_events(&daemon, &samples().join("format-3"), 21);
 }
 
 /// Checks that the sample's `count` events are read unchanged.
-fn assert_events(daemon: &Daemon, sample: &str, count: u64) {
+fn assert_events(daemon: &Daemon, sample: &Path, count: u64) {
     let line = |event: &EventRow| serde_json::to_string(event).expect("JSON") + "\n";
     let events: String = daemon.node.events.after(0).0.iter().map(line).collect();
-    let stored = samples().join(sample).join("events.jsonl");
-    assert_eq!(events, fs::read_to_string(stored).expect("read"));
+    assert_eq!(events, fs::read_to_string(sample.join("events.jsonl")).expect("read"));
     daemon.node.note(EventRow::default());
     assert_eq!(daemon.node.events.after(0).1, count + 1, "the numbering continues");
 }

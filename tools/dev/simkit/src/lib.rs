@@ -5,7 +5,7 @@
 //! datagrams travel through a [`Net`] with faults; a [`Trace`] tells whether two runs of a seed
 //! were the same. Randomized tests and the testbed's
 //! network draw from an [`Rng`] as well; [`mutate`] makes what tests of decoders feed them.
-//! [`privileges`] is for tests that need root.
+//! [`privileges`] is for tests that need root, and [`samples`] for those of stored formats.
 //!
 //! Contract: a seed gives the same numbers on every machine and in every version. Golden files and
 //! the seeds of known bugs depend on that, so no method may change what it draws.
@@ -16,6 +16,7 @@ pub mod mutate;
 mod net;
 pub mod privileges;
 mod rng;
+pub mod samples;
 mod trace;
 
 pub use agenda::Agenda;

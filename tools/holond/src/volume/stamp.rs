@@ -202,4 +202,19 @@ mod tests {
         assert!(write(File::open(volume.path()).expect("opened"), 9, Stamp::default()).is_err());
         assert_eq!(fs::read_dir(other.path()).expect("listed").count(), 0);
     }
+
+    #[test]
+    fn the_released_stamp_is_read() {
+        let stamp = |count| Stamp { epoch: 3, count, offset: 0 };
+        holon_simkit::samples::check(
+            "stamp",
+            |dir| {
+                write(File::open(dir).expect("opened"), 0xbeef, stamp(40)).expect("written");
+            },
+            |dir| {
+                let file = File::open(dir.join(FILE)).expect("opened");
+                assert_eq!(read(&file, 0xbeef, 0).expect("read"), Some(stamp(41)));
+            },
+        );
+    }
 }

@@ -4,6 +4,7 @@ mod clocks;
 mod earlier;
 mod faults;
 mod projects;
+mod released;
 mod rig;
 mod runs;
 mod withheld;

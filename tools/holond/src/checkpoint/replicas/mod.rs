@@ -14,6 +14,8 @@ mod notes;
 #[cfg(test)]
 mod protocol_tests;
 pub(crate) mod rehearsal;
+#[cfg(test)]
+mod released_tests;
 pub(crate) mod requests;
 pub(crate) mod resume;
 mod seed;

@@ -1,4 +1,4 @@
-//! Reads the checkpoint of the first release that had any.
+//! Reads the checkpoints that releases have exported.
 
 use super::processes::Processes;
 use super::saved::Saved;
@@ -10,10 +10,15 @@ use ckpt::object::fd::FileKind;
 use holon_checkpoint_file::Reader;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+fn open(sample: &Path) -> Reader {
+    let file = File::open(sample.join("job.ckpt")).expect("the sample");
+    Reader::open(file, None, &|_, _| {}).expect("intact")
+}
 
 fn sample() -> Reader {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/checkpoint-1/job.ckpt");
-    Reader::open(File::open(path).expect("the sample"), None, &|_, _| {}).expect("intact")
+    open(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/checkpoint-1").as_ref())
 }
 
 fn read(reader: &Reader) -> Saved<'_> {
@@ -26,10 +31,15 @@ fn read(reader: &Reader) -> Saved<'_> {
 }
 
 #[test]
-fn the_released_checkpoint_can_become_a_new_job() {
+fn the_released_checkpoints_can_become_new_jobs() {
     holon_simkit::needs_root!();
-    let reader = sample();
-    let mut saved = read(&reader);
+    let samples = holon_simkit::samples::released("checkpoint-");
+    assert!(!samples.is_empty());
+    samples.iter().for_each(|sample| assert_restorable(&open(sample)));
+}
+
+fn assert_restorable(reader: &Reader) {
+    let mut saved = read(reader);
     assert_eq!((saved.job.name.as_deref(), &*saved.job.command), (Some("sample"), "/opt/sample"));
     assert_ne!(saved.processes.memory_bytes(), 0);
     saved.processes.set_job(4711).expect("renumbered");

@@ -1,5 +1,7 @@
 //! Three daemons in one process, with real logs on disk.
 
+mod released;
+
 use super::*;
 use crate::cluster::failover::evidence;
 use crate::cluster::failover::takeover::{self, Unclaimed};

@@ -85,4 +85,17 @@ mod tests {
         grown.agreement.replica.agreed.lock().version_min = Some(VERSION);
         assert_eq!(older_node(&grown), None);
     }
+
+    #[test]
+    fn the_released_list_is_read() {
+        let start = |dir: &std::path::Path| daemon_storing_in(dir, 3, 0).cluster.clone();
+        holon_simkit::samples::check(
+            "upgraded",
+            |dir| {
+                let cluster = start(dir);
+                write(&cluster, &cluster.node.config.members());
+            },
+            |dir| assert_eq!(older_node(&start(dir)), None),
+        );
+    }
 }

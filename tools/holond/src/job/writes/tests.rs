@@ -241,3 +241,30 @@ fn a_daemon_that_was_stopped_has_missed_events() {
     recorder.load(None);
     assert_eq!(author(&recorder.0.state.lock().journals[&7].history, "/w/a", 5), Author::Unknown);
 }
+
+#[test]
+fn the_released_record_is_read() {
+    let write = |dir: &Path| {
+        let mut journal = Journal::new(dir, 7, history());
+        journal.change(|it| it.mark(1, 10));
+        for (path, writer) in [
+            ("/w/job", Writer::Job),
+            ("/w/other", Writer::Other),
+            ("/w/renamed/", Writer::Job),
+            ("/w/renamed/edited", Writer::Other),
+        ] {
+            let line = journal.history.note(Path::new(path), path.ends_with('/'), writer, 11);
+            journal.push(line);
+        }
+        journal.write();
+    };
+    holon_simkit::samples::check("writes", write, |dir| {
+        let loaded = Journal::load(dir, 7).history;
+        let mut expected = history();
+        expected.mark(1, 10);
+        assert_eq!(loaded.head, expected.head);
+        let paths = ["/w/job", "/w/other", "/w/renamed/moved", "/w/renamed/edited"];
+        let authors = [Author::Job, Author::Other, Author::Job, Author::Both];
+        assert_eq!(paths.map(|path| author(&loaded, path, 12)), authors);
+    });
+}

@@ -205,4 +205,16 @@ mod tests {
         assert_eq!(after(&[bridge], None), leased);
         assert_eq!(after(&[bridge, first], Some(bridge)), first);
     }
+
+    #[test]
+    fn the_released_addresses_are_read() {
+        let write = |dir: &Path| {
+            Addresses::read(dir).set(&config("192.0.2.2"), 1, [192, 0, 2, 9].into());
+        };
+        holon_simkit::samples::check("addresses", write, |dir| {
+            let config = config("192.0.2.2");
+            recall(&config, dir);
+            assert_eq!(config.nodes[1].addr.to_string(), "192.0.2.9:288");
+        });
+    }
 }
