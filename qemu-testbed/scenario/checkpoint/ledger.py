@@ -1,9 +1,10 @@
 """A computation that appends to, overwrites, renames and deletes files in its working directory.
 
-Usage: ledger.py STEPS [PAUSE_SECONDS [GATE_STEP]]
+Usage: ledger.py STEPS [PAUSE_SECONDS [GATE_STEP [hurry]]]
 
 Each step depends on the program's memory and on all its files, so the output changes if either is
 rolled back without the other. Before GATE_STEP it waits for SIGUSR1; an earlier signal counts.
+With `hurry`, an earlier signal also ends the pauses.
 """
 
 import os
@@ -27,7 +28,7 @@ def create(path: str, content: bytes) -> None:
         file.write(content)
 
 
-def main(steps: str, pause: str = "0", gate: str = "0") -> None:
+def main(steps: str, pause: str = "0", gate: str = "0", hurry: str = "") -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
     os.mkdir("parts")
     journal = os.open("journal", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
@@ -48,7 +49,8 @@ def main(steps: str, pause: str = "0", gate: str = "0") -> None:
             os.unlink(f"parts/{step - 4}")
         value = checksum(value)
         print(f"step {step}: {value:08x}", flush=True)
-        time.sleep(float(pause))
+        if not (hurry and signal.SIGUSR1 in signal.sigpending()):
+            time.sleep(float(pause))
 
 
 if __name__ == "__main__":

@@ -41,10 +41,13 @@ const KINDS: &[&[&str]] = &[
     &["upgrade-"],
     &["build", "place-", "node-killed", "pipe-node-killed", "busy-node-is-heard"],
     COMPARISONS,
+    SOAKS,
 ];
 
 /// These run other projects' test suites or large programs, which takes too long for CI.
 const COMPARISONS: &[&str] = &["compare-", "runtime-"];
+/// These only mix what the other kinds test.
+const SOAKS: &[&str] = &["soak"];
 
 /// The words by which the README names each feature, and the quick scenarios that test it. The
 /// installation of the packages is missing, for the reason that [`candidates`] gives.
@@ -105,7 +108,7 @@ fn every_scenario_is_of_exactly_one_kind() {
 
 #[test]
 fn the_quick_set_has_a_scenario_of_every_kind() {
-    for kind in KINDS.iter().filter(|kind| **kind != COMPARISONS) {
+    for kind in KINDS.iter().filter(|kind| ![COMPARISONS, SOAKS].contains(kind)) {
         let is_covered = candidates().any(|scenario| scenario.quick && is_of(kind, scenario));
         assert!(is_covered, "no quick scenario starts with one of {kind:?}");
     }

@@ -56,6 +56,7 @@ mod service_network;
 mod service_nodes;
 mod service_updates;
 mod siting;
+mod soak;
 mod sockets;
 mod source_killed;
 mod speed;

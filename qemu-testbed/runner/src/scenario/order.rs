@@ -9,9 +9,9 @@ use super::{
     install, job, join, kill_mid_move, laptop, lend, lend_home, limits, load_killed, memory, moves,
     node_killed, pipe_node_killed, place, places, pressure, reboot, refused, remote_files, rights,
     runtime, same, saving, service, service_commands, service_faults, service_network,
-    service_nodes, service_updates, siting, sockets, source_killed, speed, store, stored, suite,
-    swap, tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state, vfork_refused, via,
-    volume, wireguard,
+    service_nodes, service_updates, siting, soak, sockets, source_killed, speed, store, stored,
+    suite, swap, tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state,
+    vfork_refused, via, volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -197,6 +197,9 @@ const ORDER: &[&[Scenario]] = &[
         long("checkpoint-tandem", tandem_redis::run).packaged(),
         long("checkpoint-hold-output", held::power_cut).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
+    ],
+    soak::ALL,
+    &[
         quick("upgrade-state", upgrade_state::run).packaged(),
         long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),
         long("upgrade-service", upgrade::with_service).prepared_by(upgrade::prepare_service),

@@ -74,6 +74,8 @@ const AREAS: &[(&str, &[&str])] = &[
     ("qemu-testbed/guest/software/", &["runtime-"]),
     ("qemu-testbed/runner/src/support/cpus", CPUS),
     ("qemu-testbed/runner/src/support/runtimes", &["runtime-"]),
+    ("qemu-testbed/runner/src/support/soak/", &["soak"]),
+    ("qemu-testbed/scenario/soak/", &["soak"]),
     ("qemu-testbed/scenario/database/", &["service-fault-", "upgrade-service"]),
     ("qemu-testbed/scenario/runtime/", &["runtime-"]),
     ("qemu-testbed/scenario/files/twins", &["files-twins", "files-long-twins", "balance-files"]),

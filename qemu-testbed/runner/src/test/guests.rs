@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, Context, Result};
 
+use super::select::SOAK;
 use super::Tally;
 use crate::cli;
 use crate::given::Stopwatch;
@@ -24,7 +25,7 @@ use crate::ui;
 
 /// A scenario that takes longer is considered hung, and its guests are powered off to end it.
 const SCENARIO_MAX: Duration = Duration::from_secs(20 * 60);
-/// The same for the debug kernel, for `--soak`, and for guests that compile the module.
+/// The same for the debug kernel, for `--soak`, and for the scenarios outside the full set.
 const SCENARIO_MAX_SLOW: Duration = Duration::from_secs(90 * 60);
 /// How often the watchdog reads its clock.
 const POLL: Duration = Duration::from_secs(1);
@@ -175,7 +176,7 @@ impl Plan {
             tally.note(name, Some(seed), started, result).map(|()| passed)
         };
         while let Some(scenario) = group.scenarios.pop_front() {
-            if !note(tally, scenario.name, &|cluster| watched(dir, cluster, scenario, payload))? {
+            if !note(tally, scenario.name, &|cluster| watched(dir, cluster, scenario))? {
                 return Ok(false);
             }
             if !tally.may_continue() || (self.is_resumable && began.elapsed() > CHECKPOINT) {
@@ -204,14 +205,15 @@ fn leave_running(mut cluster: Cluster, passed: bool) -> Result<()> {
 }
 
 /// Runs a scenario, and powers the guests off if it hangs.
-fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, payload: Payload) -> Result<()> {
+fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario) -> Result<()> {
     (scenario.prepare)()?;
     // A scenario gets the same link faults whatever ran before it.
     let seed = cluster.seed();
     cluster.instance().reseed(seed)?;
     let (end, ended) = mpsc::channel::<()>();
     let dir = dir.to_owned();
-    let is_slow = image::kernel() == Kernel::Debug || payload == Payload::Plain || soak::is_on();
+    let is_slow =
+        image::kernel() == Kernel::Debug || SOAK.contains(&scenario.name) || soak::is_on();
     let limit = if is_slow { SCENARIO_MAX_SLOW } else { SCENARIO_MAX };
     let watchdog = thread::spawn(move || {
         let mut watch = Stopwatch::start();

@@ -9,7 +9,7 @@ use crate::image::Kernel;
 /// The scenarios that are not in the full set: they take more than ten minutes, or repeat another
 /// one with more programs or rounds. They run with `--soak`, or by their exact name. So does
 /// `lintian`, which needs root and a set of packages of its own.
-const SOAK: &[&str] = &[
+pub(super) const SOAK: &[&str] = &[
     "address-all-servers",
     "address-all-runtimes",
     "files-long-twins",
@@ -17,6 +17,7 @@ const SOAK: &[&str] = &[
     "install",
     "lintian",
     "pressure",
+    "soak",
 ];
 
 /// The default on the small kernels: short scenarios that take the locks of each subsystem.

@@ -1,0 +1,197 @@
+//! The builds and the pool: ordinary jobs that repeat one computation until they are told to stop.
+//!
+//! Each of these jobs meets one fault, so a failure has to be explained by that fault.
+
+use anyhow::{bail, ensure, Context, Result};
+use serde_json::Value;
+
+use super::plan::{Fault, Kind};
+use super::SCRIPTS;
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+
+/// A script, and what it prints for each computation in an undisturbed run.
+pub(crate) struct Program {
+    command: &'static str,
+    result: String,
+}
+
+impl Program {
+    /// Runs it once without Holon.
+    pub(crate) fn new(cluster: &Cluster, command: &'static str, arguments: &str) -> Result<Self> {
+        let line = format!("{} && :>stop && {command} {arguments}", enter("soak-plain"));
+        let result = cluster.sh(3, &as_user(&format!("{line} && rm -r ~/soak-plain")))?;
+        ensure!(results(&result).eq([&result]), "`{command}` has printed:\n{result}");
+        Ok(Self { command, result })
+    }
+
+    /// Starts it as a job in a new directory.
+    pub(crate) fn start(&self, cluster: &Cluster, home: usize, arguments: &str) -> Result<Batch> {
+        let run = format!("clusterctl run -d -- {} {arguments}", self.command);
+        let line = format!("{} && pwd && {run}", enter("$(mktemp -u soak-XXXXXX)"));
+        let said = cluster.sh(home, &as_user(&line))?;
+        let (directory, job) = said.split_once('\n').unwrap_or_default();
+        let job = job.parse().with_context(|| format!("`{run}` has printed {said:?}"))?;
+        Ok(Batch { job, home, directory: directory.into(), result: self.result.clone() })
+    }
+}
+
+fn enter(directory: &str) -> String {
+    format!("mkdir {directory} && cd $_ && cp {SCRIPTS}/build.sh {SCRIPTS}/pool.py .")
+}
+
+fn results(log: &str) -> impl Iterator<Item = &str> {
+    log.lines().filter(|line| line.starts_with("result "))
+}
+
+fn is_over(row: &Value) -> bool {
+    row["state"] == "ended" || row["state"] == "lost"
+}
+
+/// How a job has ended. All of these are permitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    Complete,
+    ProcessLost,
+    HomeLost,
+}
+
+pub(crate) struct Batch {
+    pub(crate) job: u32,
+    pub(crate) home: usize,
+    directory: String,
+    result: String,
+}
+
+impl Batch {
+    fn row(&self, cluster: &Cluster) -> Result<Value> {
+        cluster.json(self.home, &format!("job show {}", self.job))
+    }
+
+    fn log(&self, cluster: &Cluster) -> Result<String> {
+        cluster.sh(self.home, &format!("clusterctl job logs {}", self.job))
+    }
+
+    /// How many results it has printed. Fails if one differs from that of the undisturbed run.
+    pub(crate) fn count(&self, cluster: &Cluster) -> Result<usize> {
+        let (log, Self { job, result, .. }) = (self.log(cluster)?, self);
+        let is_right = results(&log).all(|line| line == result);
+        ensure!(is_right, "instead of {result:?}, job {job} has printed:\n{log}");
+        Ok(results(&log).count())
+    }
+
+    /// Waits until it has printed more than `count` results, or has ended.
+    pub(crate) fn goes_beyond(&self, cluster: &Cluster, count: usize) -> Result<()> {
+        eventually(&format!("a further result of job {}", self.job), 4 * SOON, || {
+            Ok((self.count(cluster)? > count || is_over(&self.row(cluster)?)).then_some(()))
+        })
+    }
+
+    /// Moves one of the pool's workers, and keeps it there. The balancer would not do for this,
+    /// because it avoids the nodes that have failed.
+    pub(crate) fn send_worker(&self, cluster: &Cluster, to: usize) -> Result<()> {
+        self.goes_beyond(cluster, 0)?;
+        let main = self.row(cluster)?["main"].take();
+        let mut all = cluster.processes(self.home)?.into_iter().filter(|it| it.job == self.job);
+        let Some(worker) = all.find(|it| it.command.contains("pool.py") && main != it.id) else {
+            bail!("job {} has no worker:\n{}", self.job, self.log(cluster)?)
+        };
+        cluster.sh(self.home, &as_user(&format!("clusterctl pin {}", worker.id)))?;
+        // A move by the balancer may have begun before the pin.
+        let mut moved = Ok(());
+        let waited = eventually("the worker to move", SOON, || {
+            if cluster.alive(self.home, &worker.id)?.node != format!("node{to}") {
+                moved = cluster.migrate(&worker.id, to);
+                return Ok(moved.is_ok().then_some(()));
+            }
+            Ok(Some(()))
+        });
+        waited.or_else(|error| moved.and(Err(error)))
+    }
+
+    /// Tells it to stop, once it is back from a drain of its home.
+    pub(crate) fn stop(&self, cluster: &Cluster, fault: &Fault) -> Result<()> {
+        if self.home == fault.node && !fault.kind.is_loss() {
+            let mut row = Value::Null;
+            let waited = eventually(&format!("job {} to return", self.job), 5 * SOON, || {
+                row = self.row(cluster)?;
+                let is_back = row["home"] == format!("node{}", self.home);
+                Ok((is_back && row["moving_to"].is_null() || is_over(&row)).then_some(()))
+            });
+            waited.with_context(|| row.to_string())?;
+        }
+        // A power cut may have taken the directory along.
+        let line = format!("mkdir -p {0} && :>{0}/stop", self.directory);
+        cluster.sh(self.home, &line).map(drop)
+    }
+
+    /// Waits for its end, and checks its results. Returns their number too.
+    pub(crate) fn finish(&self, cluster: &Cluster, fault: &Fault) -> Result<(End, usize)> {
+        let job = self.job;
+        cluster.ended(self.home, job, 4 * SOON)?;
+        let row = eventually(&format!("the exit status of job {job}"), SOON, || {
+            Ok(Some(self.row(cluster)?).filter(is_over))
+        })?;
+        ensure!(row["restarts"] == 0, "job {job} has run twice: {row}");
+        if self.home == fault.node && fault.kind == Kind::PowerOff {
+            // Its log was not synced.
+            return Ok((End::HomeLost, 0));
+        }
+        let count = self.count(cluster)?;
+        let events = match row["status"] == 0 {
+            true => Vec::new(),
+            false => self.events(cluster)?,
+        };
+        let end = permitted_end(&row, &events, self.home, fault).with_context(|| {
+            let log = self.log(cluster).unwrap_or_default();
+            let events = Vec::from_iter(events.iter().map(Value::to_string)).join("\n");
+            format!("job {job} has failed without having lost state: {row}\n{log}\n{events}")
+        })?;
+        Ok((end, count))
+    }
+
+    pub(crate) fn events(&self, cluster: &Cluster) -> Result<Vec<Value>> {
+        let list = cluster.json(self.home, "events")?;
+        let all = list["items"].as_array().context("there is no list of events")?;
+        Ok(all.iter().filter(|event| event["job"] == self.job).cloned().collect())
+    }
+}
+
+/// A job may fail only if it had state on a node that was lost.
+fn permitted_end(row: &Value, events: &[Value], home: usize, fault: &Fault) -> Option<End> {
+    let is_loss = |event: &Value| {
+        ["node-lost", "origin-lost", "memory-lost"].iter().any(|kind| event["type"] == *kind)
+            && event["from"] == format!("node{}", fault.node)
+    };
+    if row["state"] == "ended" && row["status"] == 0 {
+        Some(End::Complete)
+    } else if !fault.kind.is_loss() {
+        None
+    } else if home == fault.node {
+        Some(End::HomeLost)
+    } else {
+        events.iter().any(is_loss).then_some(End::ProcessLost)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::plan::Plan;
+    use super::*;
+
+    #[test]
+    fn only_the_loss_of_state_excuses_a_failure() {
+        let end = |kind, status: i32, home, from: &str| {
+            let fault = Fault { kind, node: 2, ..Plan::new(1).first.faults[0] };
+            let events = [json!({"type": "node-lost", "from": from})];
+            permitted_end(&json!({"state": "ended", "status": status}), &events, home, &fault)
+        };
+        assert_eq!(end(Kind::Drain, 0, 2, ""), Some(End::Complete));
+        assert_eq!(end(Kind::Cut, 245, 1, "node2"), Some(End::ProcessLost));
+        assert_eq!(end(Kind::Cut, 245, 2, "node3"), Some(End::HomeLost));
+        assert_eq!(end(Kind::Cut, 245, 1, "node3"), None);
+        assert_eq!(end(Kind::Maintenance, 245, 1, "node2"), None);
+        assert_eq!(end(Kind::Drain, 245, 2, "node2"), None);
+    }
+}
