@@ -5,6 +5,7 @@
 
 mod appended;
 mod baseline;
+mod mappings;
 mod memory;
 mod room;
 
@@ -29,6 +30,7 @@ use crate::transfer::check::{self, PAUSE};
 use crate::transfer::{gather, ports, terminal};
 use anyhow::{anyhow, ensure, Context, Result};
 use baseline::Baseline;
+use ckpt::limits::IMAGE_LEN_MAX;
 use ckpt::stored::Images;
 use holon_api::ProcessId;
 use holon_checkpoint_file::{Commit, Content, Writer};
@@ -74,6 +76,7 @@ pub(crate) struct Memo {
     /// The process that has stood for the job in the previous freeze.
     root: Option<ProcessId>,
     limits: room::Recent,
+    mappings: mappings::Memo,
     plain_mounts: Option<mounts::Watch>,
     ipc_tables: Option<ipc::Tables>,
 }
@@ -177,6 +180,8 @@ struct Noted {
     files: carry::save::Listed,
     state_bytes: u64,
     log: LogMark,
+    /// Those of a tandem job. If they are invalid, the check of the draft says why.
+    images: Option<Images>,
 }
 
 impl Attempt<'_> {
@@ -265,7 +270,16 @@ impl Attempt<'_> {
     fn save_frozen(&mut self, root: ProcessId, frozen: &Frozen) -> Result<Noted, Blocked> {
         let (it, clocks) = (self.it, clocks_of(&self.job).map_err(failed)?);
         self.check_frozen(root, frozen)?;
-        self.job.freeze_links()?;
+        let Frozen { manifests, freeze_image, .. } = frozen;
+        let fits = manifests.len().max(freeze_image.len()) <= IMAGE_LEN_MAX;
+        let images = (self.is_tandem() && fits).then(|| Images::decode(manifests, freeze_image));
+        let (images, known) = (images.and_then(Result::ok), &mut self.memo.mappings);
+        match &images {
+            Some(images) => {
+                self.job.freeze_links_with(|pids| known.links(pids, &images.manifests))?
+            }
+            None => self.job.freeze_links()?,
+        }
         let names = self.job.shared_names()?;
         if self.options.audience == Audience::Cluster {
             ordinary::writers::mark_checkpoint(&it.files, &self.job)?;
@@ -283,7 +297,7 @@ impl Attempt<'_> {
         let tables = self.memo.ipc_tables.as_ref();
         let state_bytes = kernel_state::stored::save(job, writer, audience, tables)?;
         let software = self.memo.software.used(&it.files, job)?;
-        Ok(Noted { job: describe(it, job), clocks, software, files, state_bytes, log })
+        Ok(Noted { job: describe(it, job), clocks, software, files, state_bytes, log, images })
     }
 
     /// Marks the end of a held log, and saves that of a tandem job.
@@ -349,8 +363,9 @@ impl Attempt<'_> {
         (*progress)("saving its programs and libraries".into());
         let user = (options.audience == Audience::User).then_some(&job.record.account);
         let software = memo.software.store(noted.software, user, writer)?;
+        let store = if noted.images.is_some() { Writer::store } else { Writer::store_image };
         let (manifests, freeze_image) =
-            (writer.store_image(&frozen.manifests)?, writer.store_image(&frozen.freeze_image)?);
+            (store(writer, &frozen.manifests)?, store(writer, &frozen.freeze_image)?);
         let contents = software.iter().flat_map(|it| &it.content).chain(&memory);
         let total_bytes: u64 =
             contents.chain([&manifests, &freeze_image]).map(Content::stored_len).sum();
@@ -365,7 +380,9 @@ impl Attempt<'_> {
             "one of its processes has lost memory with another node"
         );
         (*progress)("checking that it can be restored".into());
-        let cpu = draft::check(it, writer, &job.record, options.audience).context(Unrestorable)?;
+        let known = noted.images.map(|images| draft::Known { section: &processes, images, frozen });
+        let cpu =
+            draft::check(it, writer, &job.record, options.audience, known).context(Unrestorable)?;
         (*progress)("syncing the checkpoint".into());
         let commit = writer.commit()?;
         let pause_us = pause.unwrap_or_else(|| frozen.since.elapsed()).as_micros().try_into()?;

@@ -94,8 +94,17 @@ impl Candidate {
 
     /// Lists the links for the last time. The job stays frozen for as long as they are used.
     pub(crate) fn freeze_links(&self) -> Result<(), Blocked> {
-        let links = links::list(self.pids()?).into_iter().map(Link::resolved);
-        self.frozen_links.get_or_init(|| links.collect());
+        self.freeze_links_with(links::of_mappings)
+    }
+
+    /// The same, with a function that has the result of [`links::of_mappings`].
+    pub(crate) fn freeze_links_with(
+        &self,
+        of_mappings: impl FnOnce(&[i32]) -> Vec<Link>,
+    ) -> Result<(), Blocked> {
+        let pids = Vec::from_iter(self.pids()?);
+        let links = of_mappings(&pids).into_iter().chain(links::of_others(&pids));
+        self.frozen_links.get_or_init(|| links.map(Link::resolved).collect());
         Ok(())
     }
 

@@ -68,21 +68,29 @@ impl Link {
 /// A named file that has private mappings appears for only one of them. Each library has about five
 /// in every process, and several steps follow all links while the job is frozen.
 pub(crate) fn of_processes(pids: impl Iterator<Item = i32>) -> Vec<PathBuf> {
-    list(pids).into_iter().map(|link| link.path).collect()
+    let pids = Vec::from_iter(pids);
+    of_mappings(&pids).into_iter().chain(of_others(&pids)).map(|link| link.path).collect()
 }
 
-/// Like [`of_processes`], with the targets that are known without a further system call.
-pub(super) fn list(pids: impl Iterator<Item = i32>) -> Vec<Link> {
+/// The links of mappings, with the targets that are known without a further system call.
+pub(crate) fn of_mappings(pids: &[i32]) -> Vec<Link> {
     let (mut links, mut mapped) = (Vec::new(), HashSet::new());
     for pid in pids {
         let path = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
         let maps = text::read_bytes(path("maps")).unwrap_or_default();
         let names = maps.split(|byte| *byte == b'\n').filter_map(|it| mapping(it, &mut mapped));
         links.extend(names.map(|(name, target)| Link { path: path(&name), target }));
-        let open = fs::read_dir(path("fd")).into_iter().flatten().flatten().map(|it| it.path());
-        links.extend(open.chain(["exe", "cwd"].map(path)).map(|path| Link { path, target: None }));
     }
     links
+}
+
+/// The links of descriptors, programs and working directories.
+pub(super) fn of_others(pids: &[i32]) -> impl Iterator<Item = Link> + '_ {
+    pids.iter().flat_map(|pid| {
+        let path = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
+        let open = fs::read_dir(path("fd")).into_iter().flatten().flatten().map(|it| it.path());
+        open.chain(["exe", "cwd"].map(path)).map(|path| Link { path, target: None })
+    })
 }
 
 /// The link for a line of `maps` and its target, unless it has no file or repeats one in `mapped`.

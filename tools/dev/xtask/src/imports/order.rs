@@ -55,7 +55,7 @@ const DAEMON: &[(&str, &str)] = &[
         "checkpoint/replicas/",
         "requests resume rehearsal keeper seed commit stream state copies notes share disk",
     ),
-    ("checkpoint/save/", "baseline memory appended room"),
+    ("checkpoint/save/", "baseline memory appended mappings room"),
     ("checkpoint/restore/", "draft saved processes limits rights"),
     ("transfer/", "ports turns arrival gather terminal check"),
     (

@@ -12,8 +12,19 @@ use crate::checkpoint::Checkpoints;
 use crate::cluster::record::fit::SavedCpu;
 use crate::cluster::record::JobRecord;
 use crate::job_files::Audience;
+use crate::kernel::save::Frozen;
 use anyhow::{ensure, Result};
+use ckpt::stored::Images;
 use holon_checkpoint_file::Writer;
+use std::cell::Cell;
+
+/// The processes of a tandem job as its checkpoint has them. Its restore does not change them, so
+/// the check need not read them back and encode them again.
+pub(crate) struct Known<'a> {
+    pub(crate) section: &'a sections::Processes,
+    pub(crate) images: Images,
+    pub(crate) frozen: &'a Frozen,
+}
 
 /// Checks the complete checkpoint that `writer` has of a job of this home. Returns what its
 /// processes ask of a CPU.
@@ -22,11 +33,18 @@ pub(crate) fn check(
     writer: &Writer,
     job: &JobRecord,
     audience: Audience,
+    known: Option<Known<'_>>,
 ) -> Result<SavedCpu> {
+    let encoded =
+        known.as_ref().map(|it| [&it.frozen.manifests, &it.frozen.freeze_image].map(Vec::clone));
+    let known = Cell::new(known);
     let (draft, account) = (writer.draft()?, job.command_account());
     let is_trusted = audience == Audience::Cluster;
     let processes = |saved: &sections::Job| {
         let command = saved.status.is_none().then_some(saved.main_pid);
+        if let Some(Known { section, images, .. }) = known.take() {
+            return Processes::new(&draft, section, images, saved.number, command);
+        }
         match is_trusted && job.checkpoints.tandem {
             true => Processes::with_connections(&draft, saved.number, command),
             false => Processes::read(&draft, saved),
@@ -37,7 +55,10 @@ pub(crate) fn check(
         // Its user can get at least the limits with which the job was started.
         saved.confine(&account, &job.limits)?;
     }
-    saved.processes.check(device(it)?, &draft, &account)?;
+    match encoded {
+        Some(images) => saved.processes.check_encoded(device(it)?, &draft, &account, &images)?,
+        None => saved.processes.check(device(it)?, &draft, &account)?,
+    }
     // The job of a tenant is restored in another cluster.
     if account.is_tenant {
         return Ok(saved.processes.cpu());

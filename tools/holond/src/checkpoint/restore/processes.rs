@@ -64,11 +64,21 @@ impl Processes {
         job: u32,
         command: Option<u32>,
     ) -> Result<Self> {
-        let sections::Processes { manifests, freeze_image, memory, clocks } =
-            reader.section(sections::PROCESSES)?;
+        let section: sections::Processes = reader.section(sections::PROCESSES)?;
         let load = |content| reader.load(content, IMAGE_LEN_MAX);
-        let images =
-            Images::decode(&load(&manifests)?, &load(&freeze_image)?).map_err(invalid_image)?;
+        let images = Images::decode(&load(&section.manifests)?, &load(&section.freeze_image)?);
+        Self::new(reader, &section, images.map_err(invalid_image)?, job, command)
+    }
+
+    /// The same, given the section and its decoded images.
+    pub(super) fn new(
+        reader: &Reader,
+        section: &sections::Processes,
+        images: Images,
+        job: u32,
+        command: Option<u32>,
+    ) -> Result<Self> {
+        let (memory, clocks) = (&section.memory, section.clocks);
         let root = images.manifests[0].subject.process;
         let has_command = command.is_none_or(|pid| pid == root.pid.0);
         let is_whole = has_command && root.job.0 == job;
@@ -77,7 +87,7 @@ impl Processes {
         let are_times = is_time(clocks.monotonic_ns) && is_time(clocks.boottime_ns);
         ensure!(are_times && clocks.realtime_ns >= 0, "its clocks are invalid");
         let mut extents = Vec::new();
-        for ((member, manifest), content) in (0..).zip(&images.manifests).zip(&memory) {
+        for ((member, manifest), content) in (0..).zip(&images.manifests).zip(memory) {
             reader.check(content)?;
             let vmas = &manifest.memory().context("a process has no memory")?.vmas.0;
             add_extents(&mut extents, member, vmas, content)?;
@@ -142,12 +152,23 @@ impl Processes {
 
     /// Checks that this node's kernel and CPU can run them.
     pub(crate) fn check(&self, device: &Device, reader: &Reader, account: &Account) -> Result<()> {
+        self.check_encoded(device, reader, account, &self.images.encode()?)
+    }
+
+    /// The same, given the encoding of their images.
+    pub(super) fn check_encoded(
+        &self,
+        device: &Device,
+        reader: &Reader,
+        account: &Account,
+        images: &[Vec<u8>; 2],
+    ) -> Result<()> {
         let has_order = crate::restore_helper::can_fork_all(&self.images.manifests);
         ensure!(has_order, "the sessions of its processes cannot be recreated");
         for (manifest, frozen) in self.images.manifests.iter().zip(&self.images.frozen) {
             limits::check(manifest, frozen, self.is_confined)?;
         }
-        self.call(device, reader, account, ONLY_CHECK)
+        self.call(device, reader, account, images, ONLY_CHECK)
     }
 
     /// Restores them in the job's namespaces, and lets them run.
@@ -170,14 +191,21 @@ impl Processes {
             let _running = running;
             let reporter = std::thread::Builder::new().spawn_scoped(scope, report);
             reporter.context("cannot create a thread")?;
-            self.call(device, reader, account, 0)
+            self.call(device, reader, account, &self.images.encode()?, 0)
         })
     }
 
-    fn call(&self, device: &Device, reader: &Reader, account: &Account, flags: u32) -> Result<()> {
+    fn call(
+        &self,
+        device: &Device,
+        reader: &Reader,
+        account: &Account,
+        images: &[Vec<u8>; 2],
+        flags: u32,
+    ) -> Result<()> {
         let failure = device.restore(&Restore {
             job: self.job,
-            images: &self.images.encode()?,
+            images,
             file: reader.file(),
             extents: &self.extents,
             user: &rights::creds(account),
