@@ -32,11 +32,17 @@ def meet_runner(word: str) -> None:
 
 
 @contextmanager
-def measured(figures: Figures, step: str) -> Iterator[None]:
+def measured(figures: Figures, step: str, log: Path | None = None) -> Iterator[None]:
+    """With the program's log, this also notes its pause, which excludes the runner's work."""
+    pid = program_pid() if log else None
     meet_runner(step)
+    if log:
+        ask(log, pid=pid)
     began = time.monotonic()
     yield
     figures[step] = time.monotonic() - began
+    if log:
+        figures["pause"] = ask(log, pid=pid)
     meet_runner("done")
 
 
@@ -63,15 +69,19 @@ def line_after(log: Path, count: int) -> float:
     return float(lines[count])
 
 
-def ask(log: Path, number: int = signal.SIGUSR1) -> float:
+def program_pid() -> int:
+    return int(run("pgrep -nx resident"))
+
+
+def ask(log: Path, number: int = signal.SIGUSR1, pid: int | None = None) -> float:
     """Signals the program, and returns its longest pause since the previous signal."""
     count = len(log.read_text().splitlines())
-    os.kill(int(run("pgrep -nx resident")), number)
+    os.kill(pid or program_pid(), number)
     return line_after(log, count)
 
 
 def kill() -> None:
-    process = os.pidfd_open(int(run("pgrep -nx resident")))
+    process = os.pidfd_open(program_pid())
     signal.pidfd_send_signal(process, signal.SIGKILL)
     select.select([process], [], [])
 
@@ -93,12 +103,9 @@ def end_job(job: str) -> None:
 
 def holon(mb: str) -> Figures:
     job = start_job(mb)
-    log = log_of(job)
-    ask(log)
     figures: Figures = {}
-    with measured(figures, "save"):
+    with measured(figures, "save", log_of(job)):
         run(f"clusterctl checkpoint {job} --to ../saved")
-    figures["pause"] = ask(log)
     end_job(job)
     for step in restores([Path("../saved")]):
         with measured(figures, step):
@@ -122,13 +129,12 @@ def criu(mb: str) -> Figures:
         )
     line_after(log, 0)
     run("mkdir first second")
-    ask(log)
-    size, dump = log.stat().st_size, f"criu dump -t {program.pid} --leave-running --track-mem"
+    dump = f"criu dump -t {program.pid} --leave-running --track-mem"
     figures: Figures = {}
-    with measured(figures, "save"):
+    with measured(figures, "save", log):
+        size = log.stat().st_size
         run(f"{dump} -D first")
         run("sync -f first")
-    figures["pause"] = ask(log)
     ask(log, signal.SIGUSR2)
     run(f"{dump} -D second --prev-images-dir ../first")
     figures["increment"] = sum(file.stat().st_size for file in Path("second").glob("*.img"))

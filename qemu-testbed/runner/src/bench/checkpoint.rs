@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{anyhow, ensure, Context, Result};
 
@@ -10,8 +11,11 @@ use super::guests::{self, SCRIPTS};
 use super::report::{Bar, Report};
 use super::work::{self, Work};
 use super::{options, profile};
-use crate::node::ssh::Terminal;
+use crate::node::ssh::{limited, Terminal};
 use crate::support::cluster::Cluster;
+
+/// A round that takes longer has hung.
+const ROUND_MAX: Duration = Duration::from_secs(900);
 
 /// A command that takes one to three minutes, and what creates its input in the working directory.
 pub(super) struct Load {
@@ -58,8 +62,9 @@ struct Round {
 
 impl Round {
     fn run(cluster: &mut Cluster, side: &str) -> Result<Self> {
-        let line = format!("timeout 600 python3 -S {SCRIPTS}/checkpoint.py {side}");
-        let mut command = cluster.instance().ssh(1)?.exec(&[line], Terminal::No);
+        let line = format!("python3 -S {SCRIPTS}/checkpoint.py {side}");
+        let command = cluster.instance().ssh(1)?.exec(&[line], Terminal::No);
+        let mut command = limited(&command, ROUND_MAX);
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut ssh = command.spawn().context("run ssh")?;
         let round = match ssh.stdin.take().zip(ssh.stdout.take()) {

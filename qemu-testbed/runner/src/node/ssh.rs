@@ -145,7 +145,7 @@ impl Ssh {
 
 /// The same command, ended when it takes too long: a program that hangs in a guest must fail its
 /// test, and not stop all others.
-fn limited(command: &Command, limit: Duration) -> Command {
+pub(crate) fn limited(command: &Command, limit: Duration) -> Command {
     let mut limited = Command::new("timeout");
     limited.arg(limit.as_secs().to_string()).arg(command.get_program()).args(command.get_args());
     limited
