@@ -1,4 +1,5 @@
 """save.py [CASE...]: a checkpoint is consistent, and neither it nor its failure disturbs a job."""
+import ctypes
 import json
 import os
 import shutil
@@ -70,6 +71,14 @@ def python(code: str) -> str:
     return f"""python3 -ISuc 'import os, time; {code}; print("ready"); time.sleep(600)'"""
 
 
+def cached_share() -> float:
+    """How much of the saved file is in the page cache."""
+    cachestat, whole, counts = 451, (ctypes.c_uint64 * 2)(), (ctypes.c_uint64 * 5)()
+    with FILE.open("rb") as file:
+        assert ctypes.CDLL(None).syscall(cachestat, file.fileno(), whole, counts, 0) == 0
+    return counts[0] * 4096 / FILE.stat().st_size
+
+
 def both_finish(job: Job) -> None:
     job.finish()
     Job(f"restore {FILE}").finish()
@@ -87,6 +96,7 @@ def busy() -> None:
     job = run(command=f"{PROGRAM} 32 5")
     saved = job.save()
     assert saved["total_bytes"] < 40 << 20 and saved["pause_us"] < saved["total_us"] * 0.6, saved
+    assert cached_share() < 0.25
     both_finish(job)
 
 
@@ -94,6 +104,7 @@ def tight() -> None:
     """A copy of all its pages would exceed the job's limit."""
     job = run("--portable --memory 60M", f"{PROGRAM} 32 10")
     job.save()
+    assert cached_share() > 0.75
     assert "oom 0\n" in (job.cgroup() / "memory.events").read_text()
     both_finish(job)
 
@@ -120,6 +131,7 @@ def swapped() -> None:
 def stop() -> None:
     job = run("--portable -t --restart exec")
     job.save("--stop")
+    assert cached_share() < 0.25
     assert job.show()["state"] == "ended", job.show()
     Job(f"restore {FILE}").finish()
 

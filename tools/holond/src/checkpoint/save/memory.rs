@@ -55,7 +55,10 @@ pub(super) fn save(
         return Ok(Memory { all: copier.all, pause, watch: None });
     }
     let (pause, len) = (Some(frozen.since.elapsed()), rest.load(Relaxed));
-    copier.writer.bypass_cache();
+    // The page cache takes the snapshot sooner than the disk, which frees the job's own room.
+    if !room.is_limited() {
+        copier.writer.bypass_cache();
+    }
     // A snapshot that is kept does not shrink as it is read.
     let size = if is_kept { Arc::new(len.into()) } else { rest.clone() };
     let watch = Watch::begin(room, size, Box::new(saving.discarder()?))?;

@@ -50,6 +50,11 @@ impl Room {
         Self { limits: recent.0.get_or_insert_with(read).1.clone(), reserved: 0 }
     }
 
+    /// Whether a cgroup limits the job, and not only the node's memory.
+    pub(super) fn is_limited(&self) -> bool {
+        !self.limits.is_empty()
+    }
+
     /// Sets `len` bytes aside, if the job then has a quarter of its room left to grow in.
     pub(super) fn claim(&mut self, len: u64) -> bool {
         // This comes first, so that two checkpoints cannot both take the same room.
