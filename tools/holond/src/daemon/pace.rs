@@ -25,7 +25,8 @@ pub(crate) struct Due {
     pub(crate) weights: bool,
     /// Trim logs and clean up after jobs.
     pub(crate) jobs: bool,
-    /// As part of that, advance the jobs that are finishing or changing their home.
+    /// As part of that, advance the jobs that are finishing or changing their home, and trim the
+    /// logs of those that have ended.
     pub(crate) transitions: bool,
 }
 
@@ -109,6 +110,15 @@ mod tests {
         assert_eq!(minute(&jobs, &mut pace), (0, 60), "a quiet job needs no load figures");
         jobs.note_activity();
         assert_eq!(minute(&jobs, &mut pace), (10, 60));
+    }
+
+    #[test]
+    fn a_new_job_causes_polls_only_where_it_can_place_programs() {
+        for (balance, home, polls) in [(true, 0, 10), (false, 1, 10), (true, 1, 0)] {
+            let (jobs, mut pace) = settled();
+            jobs.note_namespaces(&JobRecord { balance, ..record(3, home) }, home);
+            assert_eq!(minute(&jobs, &mut pace).0, polls);
+        }
     }
 
     #[test]

@@ -140,7 +140,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         }
         replicas::rehearsal::tick(&daemon.checkpoints);
         if due.jobs {
-            logs::cut(&daemon.jobs);
+            logs::cut(&daemon.jobs, due.transitions);
             daemon.supervision.tick();
             daemon.cpus.review();
             placement::prepare_peers(&daemon.placement);

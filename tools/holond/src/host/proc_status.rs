@@ -32,9 +32,19 @@ pub(crate) fn in_job(ids: Option<&[i32]>) -> Option<u32> {
 
 /// The PID of a process in its job, for a caller that would have to [`read`] many for this alone.
 pub(crate) fn pid_in_job(pid: i32) -> Option<u32> {
+    number(&fs::read(format!("/proc/{pid}/status")).ok()?, b"NSpid:", 1)
+}
+
+/// The real UID and GID of a process, which cost far less than a [`read`].
+pub(crate) fn real_ids(pid: i32) -> Option<(u32, u32)> {
     let bytes = fs::read(format!("/proc/{pid}/status")).ok()?;
-    let ids = bytes.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"NSpid:"))?;
-    std::str::from_utf8(ids).ok()?.split_whitespace().nth(1)?.parse().ok()
+    number(&bytes, b"Uid:", 0).zip(number(&bytes, b"Gid:", 0))
+}
+
+/// One of the numbers in the line that begins with `key`.
+fn number(status: &[u8], key: &[u8], index: usize) -> Option<u32> {
+    let values = status.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(key))?;
+    std::str::from_utf8(values).ok()?.split_whitespace().nth(index)?.parse().ok()
 }
 
 #[cfg(test)]
@@ -76,6 +86,14 @@ pub(crate) mod tests {
         let status = read(pid);
         child.wait().expect("reaped");
         assert!(status.expect("parsed").state.starts_with('Z'));
+    }
+
+    #[test]
+    fn the_real_ids_are_those_of_a_full_read() {
+        let pid = std::process::id().cast_signed();
+        assert_eq!(real_ids(pid), read(pid).ok().map(|it| (it.ruid, it.rgid)));
+        let status = sample(b"Name:\tUid: 7\nUid:\t5\t6\t6\t6\n");
+        assert_eq!(number(&status, b"Uid:", 0), Some(5));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! and tells the balancer of new commands.
 
 use super::Jobs;
+use crate::cluster::record::JobRecord;
 use std::sync::atomic::Ordering;
 
 /// How long loads are polled on every tick after a job has started or a program was placed.
@@ -11,6 +12,14 @@ impl Jobs {
     /// Records that programs may be placed from this node soon.
     pub(crate) fn note_activity(&self) {
         self.active_ticks.store(ACTIVE_TICKS, Ordering::Relaxed);
+    }
+
+    /// Records that a job has got namespaces here. A balanced one places programs only from its
+    /// `home`, so the other nodes that it spreads to need not poll each other.
+    pub(crate) fn note_namespaces(&self, record: &JobRecord, home: u32) {
+        if !record.balance || home == self.node.own() {
+            self.note_activity();
+        }
     }
 
     /// Sets what is called when a command has started in a balanced job. It must not block.

@@ -47,13 +47,15 @@ pub(super) const NOTICE: &[u8] =
 const PUNCH: FallocateFlags =
     FallocateFlags::FALLOC_FL_PUNCH_HOLE.union(FallocateFlags::FALLOC_FL_KEEP_SIZE);
 
-/// Trims the logs of this home's jobs that have grown too long. Called once a second. It includes
-/// ended jobs, whose last output may have exceeded the limit.
-pub(crate) fn cut(jobs: &Arc<Jobs>) {
+/// Trims the logs of this home's jobs that have grown too long. Called once a second. The last
+/// output of an ended job may have exceeded the limit too, but there are hundreds of those, so they
+/// are checked only `with_ended`.
+pub(crate) fn cut(jobs: &Arc<Jobs>, with_ended: bool) {
     let ours: Vec<(u32, u32, bool)> = {
         let state = jobs.cluster.state();
         // The log of a job whose home is moving is being copied.
         let ours = state.jobs.all().filter(|r| r.home == jobs.node.own() && r.moving_to.is_none());
+        let ours = ours.filter(|r| with_ended || !r.state.is_over());
         ours.map(|r| (r.job, r.account.uid, !r.state.is_over())).collect()
     };
     jobs.trimmed().retain(|job, _| jobs.cluster.state().jobs.get(*job).is_some());

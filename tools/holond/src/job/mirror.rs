@@ -108,11 +108,11 @@ fn describe(jobs: &Jobs, job: u32) -> Vec<Described> {
     let described = living.into_iter().filter_map(|(host_pid, row)| {
         let host_pid = host_pid.cast_signed();
         let stat = procfs::process::Process::new(host_pid).and_then(|it| it.stat()).ok()?;
-        let status = proc_status::read(host_pid).ok()?;
+        let (uid, gid) = proc_status::real_ids(host_pid)?;
         let identity = Proxied {
             pid: row.pid.cast_signed(),
-            uid: status.ruid,
-            gid: status.rgid,
+            uid,
+            gid,
             name: stat.comm,
             command: arg::shortened_to(row.command, COMMAND_LEN_MAX),
         };

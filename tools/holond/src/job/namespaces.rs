@@ -254,7 +254,7 @@ pub(crate) fn register(
     let Some(device) = &jobs.node.device else {
         return Ok(());
     };
-    jobs.note_activity();
+    jobs.note_namespaces(record, init.home);
     let job = init.instance.job;
     let is_arriving = awaits_arrival(init.instance, record);
     let files = if is_arriving { record.files_at(init.home) } else { record.files };
