@@ -109,6 +109,25 @@ fn a_new_command_is_sampled_for_a_second_however_many_start() {
 }
 
 #[test]
+fn a_queue_of_old_processes_is_not_steady_at_once() {
+    let mut node = Node::new(0, 4);
+    node.processes.iter_mut().for_each(|it| it.pinned = true);
+    node.sample.runnable = 0;
+    (0..8).for_each(|_| node.run(0));
+    node.sample.runnable = 4 * ONE;
+    for _ in 0..4 {
+        node.run(250);
+        assert_eq!(node.balancer.next_sample(), Some(node.now.after(Duration::from_ms(250))));
+    }
+    node.run(250);
+    assert!(node.balancer.is_steady());
+    let later = node.now.after(Duration::from_ms(500));
+    assert!(!node.balancer.needs_sample_for(later, &Request::Probe));
+    assert!(node.balancer.needs_sample_for(later, &Request::Offer(Capacity::default())));
+    assert!(node.balancer.needs_sample(later));
+}
+
+#[test]
 fn the_exit_of_a_placed_program_causes_neither_a_sample_nor_an_offer() {
     let mut node = Node::new(1, 1);
     node.processes[0].home = 0;

@@ -102,7 +102,7 @@ impl Balance {
         });
         requests::register(&balance);
         let listener = balance.clone();
-        jobs.on_balanced_start(move || listener.command_started());
+        jobs.on_balanced_start(move || listener.hint(Balancer::started));
         balance
     }
 
@@ -121,21 +121,18 @@ impl Balance {
             && self.jobs.inits.jobs().into_iter().any(is_balanced)
     }
 
-    /// Schedules a sample. A start must not wait for the lock, and without this, its processes are
-    /// only found later.
-    fn command_started(&self) {
-        let Some(mut state) = self.state.try_lock() else { return };
-        state.balancer.started(self.now());
-        let due = self.next_sample(&state);
-        self.set_alarm(&mut state, due);
+    /// A guest has exited, so its home may be able to use the CPU. This does not block.
+    pub(crate) fn guest_exited(&self, process: ProcessId) {
+        self.hint(|balancer, now| balancer.exited(now, unit(process)));
     }
 
-    /// A guest has exited, so its home may be able to use the CPU.
-    pub(crate) fn guest_exited(self: &Arc<Self>, process: ProcessId) {
-        let balance = self.clone();
-        tasks::spawn(move || {
-            balance.update(|state, now| state.balancer.exited(now, unit(process)))
-        });
+    /// Gives the balancer an input that only brings a sample forward. It is dropped if the lock is
+    /// taken, because the caller must not wait, and a regular sample shows the change too.
+    fn hint(&self, input: impl FnOnce(&mut Balancer, time::Instant)) {
+        let Some(mut state) = self.state.try_lock() else { return };
+        input(&mut state.balancer, self.now());
+        let due = self.next_sample(&state);
+        self.set_alarm(&mut state, due);
     }
 
     /// Looks for that process. Called once a second while there is none.

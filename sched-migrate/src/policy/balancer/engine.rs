@@ -179,6 +179,7 @@ impl Balancer {
         self.sampled = Some(now);
         (self.planned, self.unsampled) = (now, Duration::ZERO);
         self.cost.fade(elapsed);
+        let had_queue = self.load.has_queue();
         self.load.set_node(*node, elapsed);
         let (mut known, mut has_new) = (core::mem::take(&mut self.processes), false);
         for sample in processes {
@@ -210,7 +211,7 @@ impl Balancer {
         }
         self.plan(now);
         let has_changed = has_new || !known.is_empty() || were_leaving || self.has_young();
-        self.pace.on_sample(now, has_changed);
+        self.pace.on_sample(now, has_changed || !had_queue);
         if !were_leaving {
             self.offer_cpus(known.values());
         }
@@ -310,13 +311,18 @@ impl Balancer {
         Some(REVISIT.minus(now.since(self.planned)))
     }
 
-    /// Whether the last sample is too old for [`request`](Self::request) or a status report.
+    /// Whether the last sample is too old for a decision or a status report.
     pub fn needs_sample(&self, now: Instant) -> bool {
-        let lifetime = if self.is_steady() { SLOW } else { FAST };
+        self.sampled.is_none_or(|sampled| now.since(sampled) > FAST)
+    }
+
+    /// Whether it is too old for a request. An older one is enough to report a steady queue.
+    pub fn needs_sample_for(&self, now: Instant, request: &Request) -> bool {
+        let lifetime = if *request == Request::Probe && self.is_steady() { SLOW } else { FAST };
         self.sampled.is_none_or(|sampled| now.since(sampled) > lifetime)
     }
 
-    /// Answers a peer. The driver first takes a sample if [`needs_sample`](Self::needs_sample).
+    /// Answers a peer. The driver first takes a sample if [`Self::needs_sample_for`] says so.
     pub fn request(&mut self, now: Instant, from: NodeId, request: &Request) -> Reply {
         // The peer is likely to ask again, and busy time is known only between close samples.
         self.awake_until = now.after(LINGER);

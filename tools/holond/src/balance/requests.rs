@@ -57,10 +57,12 @@ request!(SetPinned => ());
 pub(super) fn register(balance: &Arc<Balance>) {
     let handlers = &balance.cluster.handlers;
     handlers.add(balance, |balance, AskBalancer(request), envelope| {
-        let from = envelope.from;
-        Ok(BalancerReply(
-            balance.refreshed(|state, now| state.balancer.request(now, from, &request)),
-        ))
+        Ok(BalancerReply(balance.update(|state, now| {
+            if state.balancer.needs_sample_for(now, &request) {
+                balance.sample(state);
+            }
+            state.balancer.request(balance.now(), envelope.from, &request)
+        })))
     });
     handlers.add(balance, |balance, ForcedHome { process, is_pinned }, envelope| {
         balance.update(|state, now| {

@@ -129,7 +129,9 @@ impl Cluster {
         let now = self.instant();
         match event {
             Event::Request { from, to, id, request } if self.is_up(to) => {
-                self.refresh(to);
+                if self.nodes[to as usize].balancer.needs_sample_for(now, &request) {
+                    self.sample(to);
+                }
                 let reply = Some(self.nodes[to as usize].balancer.request(now, from.0, &request));
                 self.transmit(from, id, Event::Reply { to: from, id, reply });
                 self.perform(to);
