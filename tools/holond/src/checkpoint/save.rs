@@ -24,7 +24,6 @@ use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::libraries::save as software;
 use crate::job_files::{carry, kernel_state, ordinary, stubs, Audience, Progress};
-use crate::kernel::blockers::Refusal;
 use crate::kernel::save::{Frozen, PacketMark, Saving};
 use crate::transfer::check::{self, PAUSE};
 use crate::transfer::{gather, ports, terminal};
@@ -37,6 +36,7 @@ use holon_checkpoint_file::{Commit, Content, Writer};
 use memory::Memory;
 use nix::time::{clock_gettime, ClockId};
 use room::Room;
+use sched_migrate::Failure;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -257,13 +257,7 @@ impl Attempt<'_> {
             Audience::User => job.record.account.uid,
             Audience::Cluster => options.requester,
         };
-        // Listing the processes would delay each reply. The module refuses a root that has exited.
-        if let Some(root) = memo.root.take() {
-            if let Ok(frozen) = try_freeze(job, saving, root, requester)? {
-                return Ok((root, frozen));
-            }
-        }
-        freeze(it, job, saving, requester)
+        freeze_from(it, job, saving, requester, memo.root.take())
     }
 
     /// Saves what could change once the job resumes, except for its private memory.
@@ -400,27 +394,36 @@ pub(crate) fn freeze(
     saving: &Saving,
     requester: u32,
 ) -> Result<(ProcessId, Frozen), Blocked> {
+    freeze_from(it, job, saving, requester, None)
+}
+
+/// Tries the root process `previous` first, which saves listing the processes.
+fn freeze_from(
+    it: &Checkpoints,
+    job: &Candidate,
+    saving: &Saving,
+    requester: u32,
+    mut previous: Option<ProcessId>,
+) -> Result<(ProcessId, Frozen), Blocked> {
+    let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
     let began = Instant::now();
     loop {
-        let root = check::root_process(&it.transfers, job)?.ok_or_else(changed)?;
-        match try_freeze(job, saving, root, requester)? {
+        let is_guess = previous.is_some();
+        let root = match previous.take() {
+            Some(root) => root,
+            None => check::root_process(&it.transfers, job)?.ok_or_else(changed)?,
+        };
+        let frozen = saving.freeze(root, requester, writes_to_nfs, job.record.reset_connections);
+        match frozen.map_err(failed)? {
             Ok(frozen) => return Ok((root, frozen)),
+            // It may have exited. A thread that does not stop would only cause another long pause.
+            Err(why) if is_guess && why.failure != Failure::NotStopped => {}
             Err(why) if began.elapsed() < it.node.time(check::patience(&why)) => {
                 std::thread::sleep(it.node.time(PAUSE));
             }
             Err(why) => return Err(check::refused(&why, root)),
         }
     }
-}
-
-fn try_freeze(
-    job: &Candidate,
-    saving: &Saving,
-    root: ProcessId,
-    requester: u32,
-) -> Result<Result<Frozen, Refusal>, Blocked> {
-    let writes_to_nfs = job.nfs.iter().any(|mount| !mount.is_read_only());
-    saving.freeze(root, requester, writes_to_nfs, job.record.reset_connections).map_err(failed)
 }
 
 /// Saves only the processes of a frozen job. If it `resumes`, it does so as early as possible.

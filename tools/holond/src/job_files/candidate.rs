@@ -100,10 +100,14 @@ impl Candidate {
     /// The same, with a function that has the result of [`links::of_mappings`].
     pub(crate) fn freeze_links_with(
         &self,
-        of_mappings: impl FnOnce(&[i32]) -> Vec<Link>,
+        of_mappings: impl FnOnce(&[i32]) -> io::Result<Vec<Link>>,
     ) -> Result<(), Blocked> {
         let pids = Vec::from_iter(self.pids()?);
-        let links = of_mappings(&pids).into_iter().chain(links::of_others(&pids));
+        let failed = |error: io::Error| {
+            Blocked::new(Cause::Job, format!("cannot list the files that it uses: {error}"))
+        };
+        let (mapped, others) = (of_mappings(&pids), links::of_others(&pids));
+        let links = mapped.map_err(failed)?.into_iter().chain(others.map_err(failed)?);
         self.frozen_links.get_or_init(|| links.map(Link::resolved).collect());
         Ok(())
     }

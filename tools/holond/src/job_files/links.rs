@@ -7,6 +7,7 @@ use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
 use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -68,29 +69,54 @@ impl Link {
 /// A named file that has private mappings appears for only one of them. Each library has about five
 /// in every process, and several steps follow all links while the job is frozen.
 pub(crate) fn of_processes(pids: impl Iterator<Item = i32>) -> Vec<PathBuf> {
-    let pids = Vec::from_iter(pids);
-    of_mappings(&pids).into_iter().chain(of_others(&pids)).map(|link| link.path).collect()
-}
-
-/// The links of mappings, with the targets that are known without a further system call.
-pub(crate) fn of_mappings(pids: &[i32]) -> Vec<Link> {
     let (mut links, mut mapped) = (Vec::new(), HashSet::new());
     for pid in pids {
-        let path = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
-        let maps = text::read_bytes(path("maps")).unwrap_or_default();
-        let names = maps.split(|byte| *byte == b'\n').filter_map(|it| mapping(it, &mut mapped));
-        links.extend(names.map(|(name, target)| Link { path: path(&name), target }));
+        links.extend(mappings_of(pid, &mut mapped).unwrap_or_default());
+        links.extend(others_of(pid).unwrap_or_default());
     }
-    links
+    links.into_iter().map(|link| link.path).collect()
 }
 
-/// The links of descriptors, programs and working directories.
-pub(super) fn of_others(pids: &[i32]) -> impl Iterator<Item = Link> + '_ {
-    pids.iter().flat_map(|pid| {
-        let path = |name: &str| PathBuf::from(format!("/proc/{pid}/{name}"));
-        let open = fs::read_dir(path("fd")).into_iter().flatten().flatten().map(|it| it.path());
-        open.chain(["exe", "cwd"].map(path)).map(|path| Link { path, target: None })
-    })
+/// The links of mappings, with the targets that are known without a further system call. Only a
+/// process that has exited is left out.
+pub(crate) fn of_mappings(pids: &[i32]) -> io::Result<Vec<Link>> {
+    let mut mapped = HashSet::new();
+    of_each(pids, |pid| mappings_of(pid, &mut mapped))
+}
+
+/// The same for descriptors, programs and working directories.
+pub(super) fn of_others(pids: &[i32]) -> io::Result<Vec<Link>> {
+    of_each(pids, others_of)
+}
+
+fn of_each(
+    pids: &[i32],
+    mut list: impl FnMut(i32) -> io::Result<Vec<Link>>,
+) -> io::Result<Vec<Link>> {
+    let mut links = Vec::new();
+    for pid in pids {
+        match list(*pid) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => {}
+            listed => links.extend(listed?),
+        }
+    }
+    Ok(links)
+}
+
+fn path_in(pid: i32, name: &str) -> PathBuf {
+    format!("/proc/{pid}/{name}").into()
+}
+
+fn mappings_of(pid: i32, mapped: &mut HashSet<Vec<u8>>) -> io::Result<Vec<Link>> {
+    let maps = text::read_bytes(path_in(pid, "maps"))?;
+    let names = maps.split(|byte| *byte == b'\n').filter_map(|line| mapping(line, mapped));
+    Ok(names.map(|(name, target)| Link { path: path_in(pid, &name), target }).collect())
+}
+
+fn others_of(pid: i32) -> io::Result<Vec<Link>> {
+    let open = fs::read_dir(path_in(pid, "fd"))?.map(|entry| entry.map(|it| it.path()));
+    let paths = open.chain(["exe", "cwd"].map(|name| Ok(path_in(pid, name))));
+    paths.map(|path| path.map(|path| Link { path, target: None })).collect()
 }
 
 /// The link for a line of `maps` and its target, unless it has no file or repeats one in `mapped`.
@@ -142,6 +168,13 @@ mod tests {
             assert!(names().check().is_ok(), "the next attempt, after it was {change}");
         }
         Ok(())
+    }
+
+    #[test]
+    fn only_a_process_that_has_exited_is_left_out() {
+        let is_listed = |errno| of_each(&[1], |_| Err(io::Error::from_raw_os_error(errno))).is_ok();
+        let errors = [libc::ENOENT, libc::ESRCH, libc::ENOMEM, libc::ENFILE];
+        assert_eq!(errors.map(is_listed), [true, true, false, false]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::job_files::links::{self, Link};
 use ckpt::object::vma::{Vma, VmaKind};
 use ckpt::Manifest;
 use std::collections::HashSet;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 
 /// The links of the previous freeze, after a description of all that they depend on.
@@ -13,7 +14,7 @@ pub(super) struct Memo(Option<(Vec<u8>, Vec<Link>)>);
 
 impl Memo {
     /// [`links::of_mappings`] for the frozen processes that have these host PIDs and manifests.
-    pub(super) fn links(&mut self, pids: &[i32], manifests: &[Manifest]) -> Vec<Link> {
+    pub(super) fn links(&mut self, pids: &[i32], manifests: &[Manifest]) -> io::Result<Vec<Link>> {
         let each = manifests.iter().map(|it| {
             (it.subject.process.pid.0, it.memory().map_or(&[][..], |memory| &memory.vmas.0[..]))
         });
@@ -24,19 +25,20 @@ impl Memo {
         &mut self,
         pids: &[i32],
         processes: &[(u32, &[Vma])],
-        read: impl FnOnce(&[i32]) -> Vec<Link>,
-    ) -> Vec<Link> {
+        read: impl FnOnce(&[i32]) -> io::Result<Vec<Link>>,
+    ) -> io::Result<Vec<Link>> {
         let key = describe(pids, processes);
         if let Some((_, links)) = self.0.as_ref().filter(|(known, _)| *known == key) {
-            return links.clone();
+            return Ok(links.clone());
         }
-        let links = read(pids);
+        let links = read(pids)?;
         // Another program may have renamed a file since the images were taken.
         let paths: HashSet<_> = processes.iter().flat_map(|it| it.1).filter_map(path_of).collect();
         let mut targets = links.iter().filter_map(|link| link.target.as_ref());
         let agree = targets.all(|it| paths.contains(it.as_os_str().as_bytes()));
-        self.0 = (agree && pids.len() == processes.len()).then(|| (key, links.clone()));
-        links
+        let is_complete = pids.len() == processes.len() && links.len() >= paths.len();
+        self.0 = (agree && is_complete).then(|| (key, links.clone()));
+        Ok(links)
     }
 }
 
@@ -100,9 +102,9 @@ mod tests {
             let mut is_read = false;
             let links = memo.recall(pids, &[(2, vmas)], |_| {
                 is_read = true;
-                vec![Link { path: "link".into(), target: Some(target.into()) }]
+                Ok(vec![Link { path: "link".into(), target: Some(target.into()) }])
             });
-            assert_eq!(links[0].target, Some(target.into()));
+            assert_eq!(links.expect("listed")[0].target, Some(target.into()));
             is_read
         };
         assert!(is_read(&[7], &[vma(1, "/a", 1)], "/a"));
@@ -115,5 +117,6 @@ mod tests {
         // The images do not vouch for these lists.
         assert!((0..2).all(|_| is_read(&[8], &[vma(2, "/c", 2)], "/renamed")));
         assert!((0..2).all(|_| is_read(&[8, 9], &[vma(2, "/c", 2)], "/c")));
+        assert!((0..2).all(|_| is_read(&[8], &[vma(2, "/c", 2), vma(3, "/d", 3)], "/c")));
     }
 }
