@@ -60,7 +60,9 @@ pub fn classify(datagram: &[u8]) -> Path {
     match DatagramKind::from_number(*kind) {
         Some(DatagramKind::PageGet | DatagramKind::SwapGet) => Path::Get,
         Some(DatagramKind::FaultReply) => Path::FaultReply,
-        Some(DatagramKind::Hello | DatagramKind::Link | DatagramKind::Bye) => Path::Link,
+        Some(
+            DatagramKind::Hello | DatagramKind::Link | DatagramKind::Pages | DatagramKind::Bye,
+        ) => Path::Link,
         None => Path::Bad,
     }
 }

@@ -4,6 +4,9 @@
 /// formats that nodes exchange, and increases by one with each release that extends them.
 pub const VERSION: u32 = 10;
 
+/// The first version that accepts [`crate::wire::DatagramKind::Pages`].
+pub const PAGES: u32 = 10;
+
 /// The first version that supports rolling upgrades.
 const FIRST_ROLLING: u32 = 8;
 

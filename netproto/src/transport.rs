@@ -25,8 +25,8 @@ use crate::id::Slot;
 use crate::lane::Lane;
 use crate::lease::{Lease, VoterSet};
 use crate::limits::{
-    EVENTS_MAX, EVENTS_SPARE, MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN, PAGE_HEADER_LEN, REPLY_PAGES_MAX,
-    SLOT_COUNT,
+    EVENTS_MAX, EVENTS_SPARE, MTU_PAYLOAD_MAX, MTU_PAYLOAD_MIN, PAGE_HEADER_LEN, PAGE_LEN,
+    REPLY_PAGES_MAX, SLOT_COUNT,
 };
 use crate::link::{Agenda, Context, Link, Needs, Outgoing, PayloadPart, SharedBuffer};
 use crate::msg::page::{PageData, PageStatus};
@@ -36,7 +36,7 @@ use crate::stats::Counters;
 use crate::time::Instant;
 use crate::wire::Header;
 
-pub use crate::link::{Batching, Transmit};
+pub use crate::link::{Batching, PageBurst, Transmit};
 
 pub use crate::event::{Class, DownReason, Event, Message, PeerInfo, PeerState};
 
@@ -274,7 +274,14 @@ impl<C: SharedBuffer> Transport<C> {
         pieces: &[&[u8]],
     ) -> Result<(), SendError> {
         let pieces = pieces.iter().copied().map(PayloadPart::Bytes);
-        let out = Outgoing { kind, lane, purpose: Purpose::Other, reply_key: None, parts: pieces };
+        let out = Outgoing {
+            kind,
+            lane,
+            purpose: Purpose::Other,
+            reply_key: None,
+            is_all_data: false,
+            parts: pieces,
+        };
         self.queue(slot, class, out)
     }
 
@@ -290,7 +297,14 @@ impl<C: SharedBuffer> Transport<C> {
         pieces: &[PayloadPart<'_, C>],
     ) -> Result<(), SendError> {
         let pieces = pieces.iter().copied();
-        let out = Outgoing { kind, lane, purpose: Purpose::Other, reply_key: None, parts: pieces };
+        let out = Outgoing {
+            kind,
+            lane,
+            purpose: Purpose::Other,
+            reply_key: None,
+            is_all_data: false,
+            parts: pieces,
+        };
         self.queue(slot, class, out)
     }
 
@@ -330,6 +344,9 @@ impl<C: SharedBuffer> Transport<C> {
             lane: if is_ordered { Lane::Strict } else { Lane::Free },
             purpose: Purpose::Page,
             reply_key: Some((first.request.0, first.index | reference_bit)),
+            is_all_data: pages
+                .iter()
+                .all(|(data, content)| data.status.has_data() && content.bytes().len() == PAGE_LEN),
             parts: pieces,
         };
         self.queue(slot, class, out)
@@ -407,13 +424,8 @@ impl<C: SharedBuffer> Transport<C> {
     /// `buffer` must fit the peer's maximum datagram. Long data is not copied into it, so use
     /// [`Transport::parts`] to obtain the complete datagram.
     pub fn poll_transmit(&mut self, now: Instant, buffer: &mut [u8]) -> Option<Transmit> {
-        // A link must not be asked for a datagram at an earlier time than it has announced one for.
-        let now = self.agenda_time.max(now);
-        self.agenda_time = now;
-        for slot in Slot::each(self.agenda.outdated(now)) {
-            self.with_link(slot, |_, _| ());
-        }
-        let slot = self.agenda.next_sender(self.transmit_cursor)?;
+        let now = self.advance_agenda(now);
+        let (_, slot) = self.agenda.next_sender(self.transmit_cursor)?;
         self.transmit_cursor = slot.get().saturating_add(1);
         let (transmit, is_amid_probe) = self.with_link(slot, |link, cx| {
             Some((link.write(now, buffer, cx)?, link.is_amid_probe()))
@@ -425,6 +437,58 @@ impl<C: SharedBuffer> Transport<C> {
         let bytes = u64::try_from(transmit.len()).unwrap_or(u64::MAX);
         self.counters.tx_bytes = self.counters.tx_bytes.saturating_add(bytes);
         Some(transmit)
+    }
+
+    /// Like [`Transport::poll_transmit`], but produces up to `len_max` bytes of datagrams at once,
+    /// and only if the next ones are new fragments of a reply of pages. That is much cheaper, so
+    /// call it first. `heads` should have [`PageBurst::HEADS_LEN`] bytes.
+    pub fn poll_pages(
+        &mut self,
+        now: Instant,
+        heads: &mut [u8],
+        len_max: usize,
+    ) -> Option<PageBurst> {
+        let now = self.advance_agenda(now);
+        let (class, slot) = self.agenda.next_sender(self.transmit_cursor)?;
+        if class != Class::Bulk || !self.link(slot)?.has_pages() {
+            return None;
+        }
+        let burst =
+            self.with_link(slot, |link, cx| link.write_pages(now, (heads, len_max), cx.config))??;
+        self.transmit_cursor = slot.get().saturating_add(1);
+        let wide = |number| u64::try_from(number).unwrap_or(u64::MAX);
+        self.counters.tx_datagrams = self.counters.tx_datagrams.saturating_add(wide(burst.count()));
+        self.counters.tx_bytes = self.counters.tx_bytes.saturating_add(wide(burst.total_len()));
+        Some(burst)
+    }
+
+    /// Like [`Transport::parts`], for all datagrams of a burst.
+    pub fn page_parts<'a>(
+        &'a self,
+        burst: &'a PageBurst,
+        heads: &'a [u8],
+    ) -> Option<impl Iterator<Item = &'a [u8]>> {
+        self.link(burst.slot())?.page_parts(burst, heads)
+    }
+
+    /// Reports that [`crate::page::decode_data`] has rejected a page. The link has acknowledged it,
+    /// so it has to be requested again, which is slow. The peer therefore stops sending datagrams
+    /// whose checksums omit the pages. If the queue is full, the next damaged page tells it.
+    pub fn report_damaged_page(&mut self, now: Instant, from: Slot) {
+        if self.link(from).is_some_and(Link::receives_pages) {
+            let kind = Kind::PAGE_DAMAGED;
+            let _ = self.send_in(now, from, (kind.class(), Lane::Free), kind, &[]);
+        }
+    }
+
+    /// Updates the needs that time has changed. Returns the time at which to ask the links for
+    /// datagrams, which must not be earlier than one for which they have announced any.
+    fn advance_agenda(&mut self, now: Instant) -> Instant {
+        self.agenda_time = self.agenda_time.max(now);
+        for slot in Slot::each(self.agenda.outdated(self.agenda_time)) {
+            self.with_link(slot, |_, _| ());
+        }
+        self.agenda_time
     }
 
     /// Iterates over a datagram's slices, at most [`Transmit::PARTS_MAX`]. `head` is the buffer
@@ -441,9 +505,16 @@ impl<C: SharedBuffer> Transport<C> {
 
     /// Returns the next message, by class and then round-robin among peers.
     pub fn poll_message(&mut self) -> Option<Message> {
-        let (class, slot) = self.agenda.next_message(self.message_cursor)?;
-        self.message_cursor = slot.get().saturating_add(1);
-        self.with_link(slot, |link, cx| link.pop_message(class, cx))?
+        loop {
+            let (class, slot) = self.agenda.next_message(self.message_cursor)?;
+            self.message_cursor = slot.get().saturating_add(1);
+            let message = self.with_link(slot, |link, cx| link.pop_message(class, cx))??;
+            if message.kind != Kind::PAGE_DAMAGED {
+                return Some(message);
+            }
+            self.with_link(slot, Link::on_pages_damaged);
+            self.recycle(message.payload);
+        }
     }
 
     /// The next event.

@@ -172,7 +172,7 @@ fn each_invalid_header_field_has_its_error() {
     let (mut sim, record) = session(4);
     let is_link = |d: &&(usize, usize, Vec<u8>)| d.1 == 1 && d.2[5] == 2 && d.2.len() > 200;
     let good = record.iter().rev().find(is_link).expect("one").2.clone();
-    for kind in [0, 5, 8, 255] {
+    for kind in [0, 5, 9, 255] {
         expect(&mut sim, &good, DatagramError::BadKind, |b| b[5] = kind);
     }
     for version in [0, 1, 2, 3, 4, 5, 6, 255] {

@@ -176,7 +176,8 @@ fn classify_never_fails() {
         (5, Path::Bad),
         (6, Path::Get),
         (7, Path::FaultReply),
-        (8, Path::Bad),
+        (8, Path::Link),
+        (9, Path::Bad),
     ];
     for (kind, path) in cases {
         bytes[5] = kind;

@@ -145,6 +145,7 @@ counters_of! {
         tx_timeouts => c"tx_timeouts",
         mtu_fallbacks => c"mtu_fallbacks",
         burst_fallbacks => c"burst_fallbacks",
+        checksum_fallbacks => c"checksum_fallbacks",
         buffer_misses => c"buffer_misses",
         rx_datagrams => c"rx_datagrams",
         rx_bytes => c"rx_bytes",

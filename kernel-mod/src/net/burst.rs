@@ -7,6 +7,7 @@
 use alloc::vec::Vec;
 use core::{
     net::SocketAddrV4,
+    ops::ControlFlow,
     sync::atomic::{AtomicU64, Ordering},
 };
 
@@ -17,7 +18,7 @@ use kapi::{
 };
 use netproto::{
     limits::DATAGRAM_LEN_MAX,
-    transport::{Batching, Transmit},
+    transport::{Batching, PageBurst, Transmit},
     wire::header::is_urgent,
     Slot,
 };
@@ -35,6 +36,8 @@ const BURST_COUNT_MAX: usize = 64;
 const HEADERS_LEN: usize = 4 * DATAGRAM_LEN_MAX;
 
 const _: () = assert!(Transmit::PARTS_MAX <= GATHERED_MAX);
+const _: () = assert!(PageBurst::PARTS_MAX <= GATHERED_MAX);
+const _: () = assert!(PageBurst::COUNT_MAX <= BURST_COUNT_MAX);
 
 /// A bit for each peer that bursts do not reach, for senders without the transport's lock.
 static UNBATCHED: AtomicU64 = AtomicU64::new(0);
@@ -81,6 +84,8 @@ pub(super) struct Burst {
     /// The bytes that `poll_transmit` wrote for each datagram, concatenated.
     headers: Vec<u8>,
     headers_len: usize,
+    /// The headers that `poll_pages` wrote.
+    page_heads: Vec<u8>,
     datagrams: Vec<Transmit>,
     scratch: Scratch,
     kind: Option<BurstKey>,
@@ -97,6 +102,7 @@ impl Burst {
         Ok(Self {
             headers: zeroed_vec(HEADERS_LEN)?,
             headers_len: 0,
+            page_heads: zeroed_vec(PageBurst::HEADS_LEN)?,
             datagrams,
             scratch: Scratch::new()?,
             kind: None,
@@ -110,6 +116,11 @@ impl Burst {
         // Read the clock only once: some clock sources need a slow device access.
         let now = now();
         loop {
+            if let Some(pages) = transport.poll_pages(now, &mut self.page_heads, BURST_LEN_MAX) {
+                self.flush(net, transport);
+                self.send_pages(net, transport, &pages);
+                continue;
+            }
             if self.headers.len() - self.headers_len < DATAGRAM_LEN_MAX {
                 self.flush(net, transport);
             }
@@ -171,6 +182,25 @@ impl Burst {
         (self.headers_len, self.len, self.parts) = (0, 0, 0);
     }
 
+    fn send_pages(&mut self, net: &Net, transport: &Transport, pages: &PageBurst) {
+        let Some(peer) = net.route(pages.slot()) else { return };
+        let (socket, to) = net.select_socket(false, peer.address);
+        socket.use_reserves(false);
+        let Self { page_heads, scratch, .. } = self;
+        if pages.count() > 1 {
+            let Some(parts) = transport.page_parts(pages, page_heads) else { return };
+            if burst((socket, to), scratch, parts, pages.segment_len()).is_break() {
+                return;
+            }
+        }
+        for datagram in pages.singles() {
+            let parts = transport.page_parts(&datagram, page_heads);
+            if parts.is_none_or(|parts| socket.send_gathered(scratch, to, parts).is_err()) {
+                stats::TX_FAILED.add(1);
+            }
+        }
+    }
+
     fn send(&mut self, net: &Net, transport: &Transport, kind: BurstKey) {
         let Some(peer) = net.route(kind.slot) else { return };
         let (socket, to) = net.select_socket(kind.is_urgent, peer.address);
@@ -182,11 +212,8 @@ impl Burst {
         if datagrams.len() > 1 {
             let parts = with_headers(headers, datagrams)
                 .flat_map(|(datagram, head)| transport.parts(datagram, head));
-            match burst((socket, to), scratch, parts, kind.segment_len) {
-                Ok(()) => return stats::TX_BURSTS.add(1),
-                // The socket buffer is full, so single datagrams would fail too.
-                Err(Errno::EAGAIN) => return stats::TX_FAILED.add(1),
-                Err(_) => (),
+            if burst((socket, to), scratch, parts, kind.segment_len).is_break() {
+                return;
             }
         }
         for (datagram, head) in with_headers(headers, datagrams) {
@@ -209,12 +236,19 @@ fn with_headers<'a>(
     })
 }
 
+/// Sends a burst. Returns `Continue` if its datagrams have to be sent singly instead.
 fn burst<'a>(
     (socket, to): (&UdpSocket, SocketAddrV4),
     scratch: &mut Scratch,
     parts: impl Iterator<Item = &'a [u8]>,
     segment_len: usize,
-) -> Result {
-    let segment_len = u16::try_from(segment_len).map_err(|_| Errno::EMSGSIZE)?;
-    socket.send_burst(scratch, to, parts, segment_len)
+) -> ControlFlow<()> {
+    let Ok(segment_len) = u16::try_from(segment_len) else { return ControlFlow::Continue(()) };
+    match socket.send_burst(scratch, to, parts, segment_len) {
+        Ok(()) => stats::TX_BURSTS.add(1),
+        // The socket buffer is full, so single datagrams would fail too.
+        Err(Errno::EAGAIN) => stats::TX_FAILED.add(1),
+        Err(_) => return ControlFlow::Continue(()),
+    }
+    ControlFlow::Break(())
 }

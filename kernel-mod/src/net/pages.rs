@@ -5,7 +5,7 @@ use netproto::{msg::page::PageData, page, wire::checksum, Class, Message, Slot};
 
 use super::{
     send::errno_of,
-    transport::{PayloadPart, NET},
+    transport::{now, PayloadPart, NET},
 };
 use crate::base::stats;
 
@@ -35,8 +35,15 @@ pub(crate) fn send_page_data(
     Ok(())
 }
 
+fn report_damage(from: Slot) {
+    let Some(net) = NET.get() else { return };
+    let mut inner = net.inner.lock();
+    inner.transport.report_damaged_page(now(), from);
+    net.transmit(inner);
+}
+
 /// Visits the pages of a `PAGE_DATA` message, and stops at the first invalid one. The length of
-/// each page's data matches its status.
+/// each page's data matches its status. May sleep on the transport's lock.
 pub(crate) fn for_each_page(message: &Message, mut visit: impl FnMut(&PageData, &[u8])) {
     let mut remaining = message.payload.as_slice();
     while !remaining.is_empty() {
@@ -49,6 +56,7 @@ pub(crate) fn for_each_page(message: &Message, mut visit: impl FnMut(&PageData, 
             Err(error) => {
                 stats::RX_PAGE_BAD.add(1);
                 log::debug!("rejected a page from slot {}: {error}", message.from);
+                report_damage(message.from);
                 return;
             }
         }

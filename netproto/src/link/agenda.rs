@@ -84,9 +84,9 @@ impl Agenda {
         self.sends_at.due(now)
     }
 
-    /// The link with the most urgent datagram. Among equals, it is the first from slot `turn` on.
-    pub(crate) fn next_sender(&self, turn: u8) -> Option<Slot> {
-        self.senders.next(turn).map(|(_, slot)| slot)
+    /// The highest urgency of any link's datagram, and the first link from slot `turn` on with it.
+    pub(crate) fn next_sender(&self, turn: u8) -> Option<(Class, Slot)> {
+        self.senders.next(turn)
     }
 
     /// Like [`Self::next_sender`], for the messages that the caller can take.

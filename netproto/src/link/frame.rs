@@ -210,7 +210,24 @@ fn decode_ack(r: &mut Reader<'_>) -> Result<Ack, DecodeError> {
     Ok(Ack { ranges, delay })
 }
 
-impl Fragment<'_> {
+impl<'a> Fragment<'a> {
+    /// Reads and checks the body of a `Pages` datagram.
+    pub(crate) fn decode_pages(body: &'a [u8]) -> Result<Self, DecodeError> {
+        let mut r = Reader::new(body);
+        if r.u8()? != FRAGMENT {
+            return Err(DecodeError::value("frame"));
+        }
+        let fragment = decode_fragment(&mut r)?;
+        // No other message has checksums for the bytes that the datagram's omits.
+        if fragment.info.kind != Kind::PAGE_DATA {
+            return Err(DecodeError::value("kind"));
+        }
+        if !r.is_empty() {
+            return Err(DecodeError::Trailing);
+        }
+        Ok(fragment)
+    }
+
     /// Writes the frame, or nothing if it does not fit.
     #[cfg(test)]
     pub(crate) fn encode(&self, w: &mut Writer<'_>) -> Result<(), Full> {
@@ -223,6 +240,12 @@ impl Fragment<'_> {
         if FRAGMENT_HEADER_LEN.saturating_add(len) > w.room() {
             return Err(Full);
         }
+        self.encode_fields(len, w)
+    }
+
+    /// Writes the header for `len` bytes of data.
+    #[inline]
+    pub(crate) fn encode_fields(&self, len: usize, w: &mut Writer<'_>) -> Result<(), Full> {
         w.bytes(&[FRAGMENT, self.class.number()])?;
         w.u16(self.info.kind.0)?;
         w.u64(self.number)?;

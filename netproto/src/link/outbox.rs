@@ -13,6 +13,7 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use super::flight::SentFrame;
 use super::frame::{After, Credit, Fragment, MessageInfo};
@@ -22,12 +23,13 @@ use crate::error::SendError;
 use crate::event::Class;
 use crate::lane::Lane;
 use crate::limits::{
-    LANE_COUNT, MESSAGE_LEN_MAX, SEND_QUEUE_BYTES, SEND_QUEUE_MESSAGES, WINDOW_BYTES,
-    WINDOW_MESSAGES, ZERO_COPY_MESSAGES_MAX,
+    LANE_COUNT, LINK_HEADER_LEN, MESSAGE_LEN_MAX, SEND_QUEUE_BYTES, SEND_QUEUE_MESSAGES,
+    WINDOW_BYTES, WINDOW_MESSAGES, ZERO_COPY_MESSAGES_MAX,
 };
 use crate::msg::Kind;
 use crate::pool::{Pool, Purpose};
-use crate::wire::Writer;
+use crate::wire::header::set_checksum;
+use crate::wire::{pages, Header, Writer};
 
 /// A message to be queued.
 #[derive(Debug, Clone, Copy)]
@@ -37,6 +39,8 @@ pub(crate) struct Outgoing<I> {
     pub(crate) purpose: Purpose,
     /// For a page reply, the request ID and first page number, which identify duplicates.
     pub(crate) reply_key: Option<(u64, u64)>,
+    /// Whether it is a page reply in which every page has data.
+    pub(crate) is_all_data: bool,
     pub(crate) parts: I,
 }
 
@@ -44,6 +48,7 @@ pub(crate) struct Outgoing<I> {
 struct OutMessage<C> {
     info: MessageInfo,
     reply_key: Option<(u64, u64)>,
+    is_all_data: bool,
     payload: Payload<C>,
     /// The total length of the class's messages up to and including this one, for flow control.
     end: u64,
@@ -195,6 +200,7 @@ impl<C: SharedBuffer> Outbox<C> {
         self.messages.push_back(OutMessage {
             info: MessageInfo { kind: out.kind, message_len, after },
             reply_key: out.reply_key,
+            is_all_data: out.is_all_data,
             payload,
             end: self.end,
             fragment_len: 0,
@@ -381,12 +387,71 @@ impl<C: SharedBuffer> Outbox<C> {
         Some(SentFrame::Fragment { class: self.class, number, index: fragment, fragmentation })
     }
 
+    /// Whether the next fragment is a new one, of a reply with data that fills several datagrams.
+    pub(crate) fn has_pages(&self, data_max: u16) -> bool {
+        let message = self.index(self.cursor).and_then(|index| self.messages.get(index));
+        self.lost == 0
+            && message.is_some_and(|it| {
+                it.is_all_data && it.fragment_len <= data_max && it.len() > usize::from(data_max)
+            })
+    }
+
+    /// Returns the number of that reply, the offset of its next fragment, and the fragment length.
+    pub(crate) fn begin_pages(&mut self, data_max: u16) -> Option<(u64, usize, u16)> {
+        let message = self.index(self.cursor).and_then(|index| self.messages.get_mut(index))?;
+        if message.sent == 0 {
+            message.refragment(data_max);
+        }
+        let offset = usize::from(message.sent) * usize::from(message.fragment_len);
+        Some((self.cursor, offset, message.fragment_len))
+    }
+
+    /// Writes the headers of a `Pages` datagram with the next fragment of reply `number`, if it has
+    /// one and the datagram fits in `room`. Returns the frame's record and the datagram's length.
+    #[inline]
+    pub(crate) fn write_page_fragment(
+        &mut self,
+        number: u64,
+        header: &Header,
+        head: &mut [u8],
+        room: usize,
+    ) -> Option<(SentFrame, usize)> {
+        let index = self.index(number).filter(|_| number == self.cursor)?;
+        let (class, message) = (self.class, self.messages.get_mut(index)?);
+        let start = usize::from(message.sent) * usize::from(message.fragment_len);
+        let range = start..message.len().min(start + usize::from(message.fragment_len));
+        let len = Some(pages::HEAD_LEN + range.len()).filter(|len| *len <= room)?;
+        let head = head.first_chunk_mut::<{ pages::HEAD_LEN }>()?;
+        header.encode_fields(head, len).ok()?;
+        let offset = u16::try_from(start).ok()?;
+        let frame = Fragment { class, number, info: message.info, offset, data: &[] };
+        frame
+            .encode_fields(range.len(), &mut Writer::new(head.get_mut(LINK_HEADER_LEN..)?))
+            .ok()?;
+        let sum = pages::checksum_of(head, range.clone(), |part| message.payload.slices(part))?;
+        set_checksum(head, sum).ok()?;
+        let (index, fragmentation) = (message.sent, message.fragmentation);
+        message.sent = index.saturating_add(1);
+        if range.end == message.len() {
+            self.cursor = number.saturating_add(1);
+        }
+        Some((SentFrame::Fragment { class, number, index, fragmentation }, len))
+    }
+
+    /// Iterates over the contiguous slices of a part of a queued message.
+    pub(crate) fn slices(
+        &self,
+        number: u64,
+        range: Range<usize>,
+    ) -> Option<impl Iterator<Item = &[u8]>> {
+        Some(self.messages.get(self.index(number)?)?.payload.slices(range))
+    }
+
     /// Resolves a datagram's reference to a segment of a queued message.
     pub(crate) fn segment(&self, content: &Segment) -> &[u8] {
-        let message = self.index(content.number).and_then(|index| self.messages.get(index));
         let start = usize::from(content.offset);
         let range = start..start.saturating_add(content.len.into());
-        message.and_then(|message| message.payload.slices(range).next()).unwrap_or_default()
+        self.slices(content.number, range).and_then(|mut slices| slices.next()).unwrap_or_default()
     }
 
     /// Records an acknowledged fragment, and returns whether a `Writable` event is due.

@@ -34,11 +34,13 @@ impl<C: SharedBuffer> Link<C> {
                     Err(DatagramError::StaleIncarnation)
                 }
             }
-            (DatagramKind::Link, Incarnations::Tag(tag)) => {
-                if is_to(tag, cx.config.incarnation) {
-                    self.on_frames(now, header, body, cx)
-                } else {
+            (DatagramKind::Link | DatagramKind::Pages, Incarnations::Tag(tag)) => {
+                if !is_to(tag, cx.config.incarnation) {
                     Err(DatagramError::StaleIncarnation)
+                } else if header.kind == DatagramKind::Pages {
+                    self.on_pages(now, header, body, cx)
+                } else {
+                    self.on_frames(now, header, body, cx)
                 }
             }
             _ => Err(DatagramError::WrongPath),
@@ -57,23 +59,59 @@ impl<C: SharedBuffer> Link<C> {
         while !r.is_empty() {
             Frame::decode(&mut r).map_err(|_| DatagramError::Malformed)?;
         }
-        self.on_confirmation(now, header, cx);
-        self.check_session(header)?;
-        if let Some(session) = &mut self.session {
-            session.last_heard = now;
-        }
+        self.admit(now, header, cx)?;
         let mut is_refused = false;
         let mut r = Reader::new(body);
         while !r.is_empty() {
             let frame = Frame::decode(&mut r).map_err(|_| DatagramError::Malformed)?;
             is_refused |= self.on_frame(now, &frame, cx)? == FragmentResult::Refused;
         }
-        // Do not acknowledge a packet with a refused fragment, so that the peer retransmits it.
+        self.record_received(now, header, is_refused, cx);
+        Ok(())
+    }
+
+    fn on_pages(
+        &mut self,
+        now: Instant,
+        header: &Header,
+        body: &[u8],
+        cx: &mut Context<'_>,
+    ) -> Result<(), DatagramError> {
+        let fragment = Fragment::decode_pages(body).map_err(|_| DatagramError::Malformed)?;
+        self.admit(now, header, cx)?;
+        let is_refused = self.on_fragment(now, &fragment, cx)? == FragmentResult::Refused;
+        self.record_received(now, header, is_refused, cx);
+        Ok(())
+    }
+
+    /// Checks that a well-formed datagram belongs to the session, which it may confirm.
+    fn admit(
+        &mut self,
+        now: Instant,
+        header: &Header,
+        cx: &mut Context<'_>,
+    ) -> Result<(), DatagramError> {
+        self.on_confirmation(now, header, cx);
+        self.check_session(header)?;
+        if let Some(session) = &mut self.session {
+            session.last_heard = now;
+            session.receives_pages |= header.kind == DatagramKind::Pages;
+        }
+        Ok(())
+    }
+
+    /// A packet with a refused fragment is not acknowledged, so that the peer retransmits it.
+    fn record_received(
+        &mut self,
+        now: Instant,
+        header: &Header,
+        is_refused: bool,
+        cx: &Context<'_>,
+    ) {
         if let Some(session) = self.session.as_mut().filter(|_| header.packet > 0 && !is_refused) {
             session.received.on_packet(now, cx.config.ack_delay, header.packet);
             session.recent_packets = session.recent_packets.saturating_add(1);
         }
-        Ok(())
     }
 
     fn on_frame(

@@ -130,7 +130,7 @@ impl<C: SharedBuffer> Link<C> {
     /// Retransmissions after a timeout are sent singly. They thus pass whatever the defect of a
     /// card is, and lost bursts are not mistaken for an MTU black hole.
     #[inline]
-    const fn batching(&self) -> Batching {
+    pub(super) const fn batching(&self) -> Batching {
         if self.loses_bursts() || self.flight.is_timed_out() {
             Batching::Alone
         } else {
@@ -157,7 +157,12 @@ impl<C: SharedBuffer> Link<C> {
     }
 
     #[inline]
-    fn link_header(&self, config: &Config, packet: u64, is_urgent: bool) -> Option<Header> {
+    pub(super) fn link_header(
+        &self,
+        config: &Config,
+        packet: u64,
+        is_urgent: bool,
+    ) -> Option<Header> {
         let session = self.session.as_ref()?;
         Some(Header {
             kind: DatagramKind::Link,

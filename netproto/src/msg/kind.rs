@@ -121,6 +121,8 @@ kinds! {
     /// Post-copy pages, each a [`page::PageData`] and its data. Sent in class `Fault` if a task is
     /// waiting; see [`crate::page`].
     0x0701 PAGE_DATA: Bulk,
+    /// A page has failed its checksum. There is no payload, and the transport consumes it.
+    0x0702 PAGE_DAMAGED: Control,
 
     /// A holonfs request to a job's home: [`fs::Request`].
     0x0801 FS_REQUEST: Control,

@@ -8,9 +8,9 @@
 //! and outside of one: 40 source incarnation (16)   56 destination (16, zero: not known yet)
 //! ```
 //!
-//! All fields are little-endian. The checksum covers everything except itself and the data of a
-//! reply. The tag contains 32 bits of each incarnation, which together with the session numbers
-//! identify the session.
+//! All fields are little-endian. The checksum covers everything except itself and the contents of
+//! pages that have their own. The tag contains 32 bits of each incarnation, which together with the
+//! session numbers identify the session.
 
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -19,8 +19,8 @@ use crate::error::DatagramError;
 use crate::id::{Incarnation, Slot};
 use crate::limits::{COMMON_HEADER_LEN, DATAGRAM_LEN_MAX, HEADER_LEN, LINK_HEADER_LEN};
 use crate::link::SEGMENTS_MAX;
-use crate::wire::checksum;
 use crate::wire::writer::Full;
+use crate::wire::{checksum, pages};
 
 /// The first four bytes of every datagram.
 pub const MAGIC: [u8; 4] = *b"HOLN";
@@ -29,7 +29,7 @@ pub const MAGIC: [u8; 4] = *b"HOLN";
 pub const VERSION: u8 = 7;
 
 /// The offset of the checksum field.
-const CHECKSUM_OFFSET: usize = COMMON_HEADER_LEN - 4;
+pub(super) const CHECKSUM_OFFSET: usize = COMMON_HEADER_LEN - 4;
 
 /// The flag that asks the driver to mark the packet for priority in network queues.
 const URGENT: u16 = 1;
@@ -49,6 +49,9 @@ pub enum DatagramKind {
     SwapGet,
     /// A fragment of the reply to either request; outside of any session.
     FaultReply,
+    /// Like `Link`, with one fragment of a reply whose pages all have data. The checksum omits
+    /// their contents.
+    Pages,
 }
 
 impl DatagramKind {
@@ -62,6 +65,7 @@ impl DatagramKind {
             Self::PageGet => 4,
             Self::SwapGet => 6,
             Self::FaultReply => 7,
+            Self::Pages => 8,
         }
     }
 
@@ -75,6 +79,7 @@ impl DatagramKind {
             4 => Some(Self::PageGet),
             6 => Some(Self::SwapGet),
             7 => Some(Self::FaultReply),
+            8 => Some(Self::Pages),
             _ => None,
         }
     }
@@ -83,14 +88,14 @@ impl DatagramKind {
     #[must_use]
     pub const fn header_len(self) -> usize {
         match self {
-            Self::Link | Self::FaultReply => LINK_HEADER_LEN,
+            Self::Link | Self::Pages | Self::FaultReply => LINK_HEADER_LEN,
             Self::Hello | Self::Bye | Self::PageGet | Self::SwapGet => HEADER_LEN,
         }
     }
 
     /// Whether the header has a tag instead of the full incarnations.
     const fn is_tagged(self) -> bool {
-        matches!(self, Self::Link | Self::FaultReply)
+        matches!(self, Self::Link | Self::Pages | Self::FaultReply)
     }
 
     /// Whether this kind bypasses the links.
@@ -166,8 +171,7 @@ pub struct Header {
     pub source: Slot,
     /// The receiver.
     pub destination: Slot,
-    /// A tag for [`DatagramKind::Link`] and [`DatagramKind::FaultReply`], and otherwise both in
-    /// full.
+    /// A tag in a session and for [`DatagramKind::FaultReply`], and otherwise both in full.
     pub incarnations: Incarnations,
     /// The sender's session number; zero in page datagrams.
     pub source_session: u64,
@@ -214,7 +218,11 @@ impl Header {
         if usize::from(raw.body_len.get()) != body_len {
             return Err(DatagramError::BadLength);
         }
-        if checksum_of(datagram, &[]) != Some(raw.checksum.get()) {
+        let sum = match kind {
+            Some(DatagramKind::Pages) => pages::checksum_of_whole(datagram),
+            _ => checksum_of(datagram, &[]),
+        };
+        if sum != Some(raw.checksum.get()) {
             return Err(DatagramError::BadChecksum);
         }
         let kind = kind.ok_or(DatagramError::BadKind)?;
@@ -255,6 +263,14 @@ impl Header {
     ) -> Result<(), Full> {
         let segments_len = segments.iter().map(|(_, part)| part.len());
         let len = segments_len.fold(datagram.len(), usize::saturating_add);
+        self.encode_fields(datagram, len)?;
+        let sum = checksum_of(datagram, segments).ok_or(Full)?;
+        set_checksum(datagram, sum)
+    }
+
+    /// Writes the header of a datagram of `len` bytes, except for the checksum.
+    #[inline]
+    pub(crate) fn encode_fields(&self, datagram: &mut [u8], len: usize) -> Result<(), Full> {
         let body_len = len.checked_sub(self.kind.header_len()).ok_or(Full)?;
         let raw = RawHeader {
             magic: MAGIC,
@@ -281,11 +297,15 @@ impl Header {
             }
             _ => return Err(Full),
         }
-        let sum = checksum_of(datagram, segments).ok_or(Full)?;
-        let place = datagram.get_mut(CHECKSUM_OFFSET..COMMON_HEADER_LEN).ok_or(Full)?;
-        place.copy_from_slice(&sum.to_le_bytes());
         Ok(())
     }
+}
+
+/// Completes a header from [`Header::encode_fields`].
+pub(crate) fn set_checksum(datagram: &mut [u8], sum: u32) -> Result<(), Full> {
+    let place = datagram.get_mut(CHECKSUM_OFFSET..COMMON_HEADER_LEN).ok_or(Full)?;
+    place.copy_from_slice(&sum.to_le_bytes());
+    Ok(())
 }
 
 fn decode_incarnations(

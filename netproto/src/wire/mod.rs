@@ -2,6 +2,7 @@
 
 mod checksum;
 pub mod header;
+pub(crate) mod pages;
 pub mod reader;
 pub mod writer;
 

@@ -33,7 +33,8 @@ fn start(bytes: &[u8]) -> &[u8] {
 #[test]
 fn every_message_has_a_format() {
     // Messages between daemons are opaque, and a lapse has no payload.
-    let kinds = Kind::ALL.iter().filter(|kind| ![Kind::DAEMON, Kind::LEASE_LAPSED].contains(kind));
+    let unstructured = [Kind::DAEMON, Kind::LEASE_LAPSED, Kind::PAGE_DAMAGED];
+    let kinds = Kind::ALL.iter().filter(|kind| !unstructured.contains(kind));
     for kind in kinds.clone() {
         let format = MESSAGES.iter().find(|(number, _)| *number == kind.0);
         let name = format.map(|(_, format)| format.name.to_owned());

@@ -66,6 +66,16 @@ pub(crate) struct HeaderFields {
     pub(crate) body: Vec<u8>,
 }
 
+/// The bytes after the checksum that it covers. Kind 8 omits the contents of pages.
+fn covered(bytes: &[u8]) -> Vec<u8> {
+    if bytes[5] != 8 {
+        return bytes[40..].to_vec();
+    }
+    let data = (number(bytes, 64, 2)..).zip(&bytes[70..]);
+    let page_headers = data.filter(|(at, _)| at % (32 + 4096) < 32).map(|(_, byte)| byte);
+    bytes[40..70].iter().chain(page_headers).copied().collect()
+}
+
 /// Decodes a datagram, or returns `None` if it is invalid.
 pub(crate) fn header(bytes: &[u8]) -> Option<HeaderFields> {
     if bytes.len() < 48 || bytes.len() > 8952 || bytes[..5] != *b"HOLN\x07" {
@@ -75,13 +85,14 @@ pub(crate) fn header(bytes: &[u8]) -> Option<HeaderFields> {
     let len = match kind {
         1 | 3 | 4 | 6 => 72,
         2 | 7 => 48,
+        8 if bytes.len() >= 70 => 48,
         _ => return None,
     };
     let (source, destination) = (number(bytes, 6, 1), number(bytes, 7, 1));
     let flags = number(bytes, 34, 2);
     let is_right = bytes.len() >= len
         && number(bytes, 32, 2) == u64::try_from(bytes.len() - len).expect("small")
-        && number(bytes, 36, 4) == u64::from(sum(&[&bytes[..36], &bytes[40..]]))
+        && number(bytes, 36, 4) == u64::from(sum(&[&bytes[..36], &covered(bytes)]))
         && source < 64
         && destination < 64
         && source != destination

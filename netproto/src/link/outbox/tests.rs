@@ -19,7 +19,7 @@ fn push(outbox: &mut Queue, pool: &mut Pool, lane: Lane, len: usize) -> Result<b
     let payload = vec![7; len];
     let (kind, purpose) = (Kind(1), Purpose::Other);
     let pieces = [PayloadPart::Bytes(&payload[..])].into_iter();
-    let out = Outgoing { kind, lane, purpose, reply_key: None, parts: pieces };
+    let out = Outgoing { kind, lane, purpose, reply_key: None, is_all_data: false, parts: pieces };
     outbox.push(out, pool).map(|taken| taken.is_some())
 }
 
