@@ -223,7 +223,7 @@ void kpi_burst_free(struct kpi_burst *burst);
 /*
  * Points into the skb if the range is contiguous, or else copies it to buf. NULL if out of range.
  */
-const u8 *kpi_burst_bytes(const struct kpi_burst *burst, size_t offset, u8 *buf, size_t len);
+const u8 *kpi_burst_bytes(struct kpi_burst *burst, size_t offset, u8 *buf, size_t len);
 bool kpi_udp_readable(struct kpi_udp *u);
 /*
  * Enables or disables the hook that passes each datagram to kapi_udp_packet() before it is queued.

@@ -34,7 +34,7 @@ use crate::msg::Kind;
 use crate::pool::{Pool, Purpose};
 use crate::stats::Counters;
 use crate::time::Instant;
-use crate::wire::Header;
+use crate::wire::{DatagramKind, Header};
 
 pub use crate::link::{Batching, PageBurst, Transmit};
 
@@ -49,7 +49,7 @@ pub struct Transport<C = &'static [u8]> {
     links: Vec<Option<Link<C>>>,
     /// A bit for each slot that has a link.
     present: u64,
-    /// What the links have to do. Every change of a link goes through `with_link`, which keeps
+    /// What the links have to do. Every change of a link goes through `visit`, which keeps
     /// this current.
     agenda: Agenda,
     /// No link that was removed has used this session number or a higher one.
@@ -214,8 +214,13 @@ impl<C: SharedBuffer> Transport<C> {
         if self.events.len().saturating_add(EVENTS_SPARE) > EVENTS_MAX {
             return Err(DatagramError::Overrun);
         }
-        self.with_link(header.source, |link, cx| link.on_datagram(now, &header, body, cx))
-            .unwrap_or(Err(DatagramError::UnknownPeer))
+        let receive = |link: &mut Link<C>, cx: &mut Context<'_>| {
+            let is_amid = header.kind == DatagramKind::Pages && link.is_amid_arrivals(now);
+            let before = (cx.counters.rx_messages, cx.events.len());
+            let outcome = link.on_datagram(now, &header, body, cx);
+            (outcome, is_amid && before == (cx.counters.rx_messages, cx.events.len()))
+        };
+        self.visit(header.source, receive).unwrap_or(Err(DatagramError::UnknownPeer))
     }
 
     /// Runs the timers. Call it at or after [`Transport::poll_timeout`]; an early call is harmless.
@@ -558,6 +563,15 @@ impl<C: SharedBuffer> Transport<C> {
         slot: Slot,
         act: impl FnOnce(&mut Link<C>, &mut Context<'_>) -> T,
     ) -> Option<T> {
+        self.visit(slot, |link, cx| (act(link, cx), false))
+    }
+
+    /// Like [`Self::with_link`], but `act` also returns whether the needs are known to be the same.
+    fn visit<T>(
+        &mut self,
+        slot: Slot,
+        act: impl FnOnce(&mut Link<C>, &mut Context<'_>) -> (T, bool),
+    ) -> Option<T> {
         let link = self.links.get_mut(slot.index())?.as_mut()?;
         let mut cx = Context {
             config: &self.config,
@@ -567,8 +581,10 @@ impl<C: SharedBuffer> Transport<C> {
             lease: &mut self.lease,
             is_lease_in_use: self.is_lease_in_use,
         };
-        let result = act(link, &mut cx);
-        self.agenda.file(slot, &link.needs(self.agenda_time, &self.config));
+        let (result, is_unchanged) = act(link, &mut cx);
+        if !is_unchanged {
+            self.agenda.file(slot, &link.needs(self.agenda_time, &self.config));
+        }
         self.counters.link_visits = self.counters.link_visits.saturating_add(1);
         self.counters.buffer_misses = self.pool.misses();
         Some(result)

@@ -103,6 +103,12 @@ impl<C: SharedBuffer> Link<C> {
         self.session.as_ref().is_some_and(|session| session.receives_pages)
     }
 
+    /// Whether an acknowledgement is due at once, for datagrams that arrived at `now`. A further
+    /// fragment then changes the link's needs only if it completes a message or ends the session.
+    pub(crate) fn is_amid_arrivals(&self, now: Instant) -> bool {
+        self.session.as_ref().is_some_and(|it| it.last_heard == now && it.received.is_immediate())
+    }
+
     /// Writes the headers of up to `len_max` bytes of datagrams. The link's urgency must be
     /// [`Class::Bulk`], and [`Self::has_pages`] must hold.
     pub(crate) fn write_pages(

@@ -85,6 +85,11 @@ impl ReceivedPackets {
         }
     }
 
+    /// Whether an acknowledgement is due whatever the time.
+    pub(crate) fn is_immediate(&self) -> bool {
+        self.due == Due::AtOnce
+    }
+
     /// The deadline of a delayed acknowledgement.
     pub(crate) const fn deadline(&self) -> Option<Instant> {
         match self.due {

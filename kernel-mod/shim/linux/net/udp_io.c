@@ -122,6 +122,35 @@ int kpi_udp_send_burst(struct kpi_udp *u, struct kpi_udp_scratch *scratch, u32 a
 	return rc;
 }
 
+/*
+ * The contiguous piece of a received burst that was read last. The datagrams are read in order, so
+ * each search continues from there. It is kept in the control buffer of the skb.
+ */
+struct burst_cursor {
+	const struct sk_buff *skb; /* the head, or a member of its frag_list */
+	const u8 *data; /* NULL if the piece is not mapped */
+	unsigned int start, end; /* its offsets in the burst */
+	unsigned int next_frag;
+};
+
+static_assert(sizeof(struct burst_cursor) <= sizeof_field(struct sk_buff, cb));
+
+static struct burst_cursor *cursor_of(struct sk_buff *skb)
+{
+	return (struct burst_cursor *)skb->cb;
+}
+
+/* Points the cursor at the linear data of an skb, which is at offset `start` in the burst. */
+static void cursor_enter(struct burst_cursor *at, const struct sk_buff *skb, unsigned int start)
+{
+	*at = (struct burst_cursor){
+		.skb = skb,
+		.data = skb->data,
+		.start = start,
+		.end = start + skb_headlen(skb),
+	};
+}
+
 /* Verifies the checksum of a single datagram. GRO has already verified those of a burst. */
 int kpi_udp_recv(struct kpi_udp *u, struct kpi_received *received)
 {
@@ -135,6 +164,7 @@ int kpi_udp_recv(struct kpi_udp *u, struct kpi_received *received)
 		kfree_skb(skb);
 		return -EBADMSG;
 	}
+	cursor_enter(cursor_of(skb), skb, 0);
 	*received = (struct kpi_received){
 		.burst = (struct kpi_burst *)skb,
 		.len = skb->len,
@@ -150,45 +180,44 @@ void kpi_burst_free(struct kpi_burst *burst)
 	consume_skb((struct sk_buff *)burst);
 }
 
-/* Finds a range in the linear data or in one page fragment, or returns NULL. Ignores frag_list. */
-static const u8 *skb_contiguous_range(const struct sk_buff *skb, size_t offset, size_t len)
+/* Moves on to the next contiguous piece. Returns false at the end of the burst. */
+static bool cursor_advance(struct burst_cursor *at, const struct sk_buff *head)
 {
-	size_t end = skb_headlen(skb);
-	int i;
+	const struct sk_buff *next;
 
-	if (offset + len <= end)
-		return skb->data + offset;
-	for (i = 0; offset >= end && i < skb_shinfo(skb)->nr_frags; i++) {
-		const skb_frag_t *frag = &skb_shinfo(skb)->frags[i];
-		const u8 *data = skb_frag_address_safe(frag);
+	if (at->next_frag < skb_shinfo(at->skb)->nr_frags) {
+		const skb_frag_t *frag = &skb_shinfo(at->skb)->frags[at->next_frag++];
 
-		offset -= end;
-		end = skb_frag_size(frag);
-		if (data && offset + len <= end)
-			return data + offset;
+		at->data = skb_frag_address_safe(frag);
+		at->start = at->end;
+		at->end += skb_frag_size(frag);
+		return true;
 	}
-	return NULL;
+	/* The caller leaves nested lists to skb_copy_bits(). */
+	if (at->skb != head && skb_has_frag_list(at->skb))
+		return false;
+	next = at->skb == head ? skb_shinfo(head)->frag_list : at->skb->next;
+	if (!next)
+		return false;
+	cursor_enter(at, next, at->end);
+	return true;
 }
 
-const u8 *kpi_burst_bytes(const struct kpi_burst *burst, size_t offset, u8 *buf, size_t len)
+const u8 *kpi_burst_bytes(struct kpi_burst *burst, size_t offset, u8 *buf, size_t len)
 {
-	const struct sk_buff *skb = (const struct sk_buff *)burst;
-	const struct sk_buff *each;
-	size_t start = skb_pagelen(skb);
-	const u8 *data;
+	struct sk_buff *skb = (struct sk_buff *)burst;
+	struct burst_cursor *at = cursor_of(skb);
 
 	if (offset > skb->len || len > skb->len - offset)
 		return NULL;
-	data = skb_contiguous_range(skb, offset, len);
-	skb_walk_frags(skb, each) {
-		if (data || offset < start)
+	if (offset < at->start)
+		cursor_enter(at, skb, 0);
+	while (offset >= at->end) {
+		if (!cursor_advance(at, skb))
 			break;
-		if (offset + len <= start + each->len)
-			data = skb_contiguous_range(each, offset - start, len);
-		start += each->len;
 	}
-	if (data)
-		return data;
+	if (at->data && offset + len <= at->end)
+		return at->data + (offset - at->start);
 	return skb_copy_bits(skb, offset, buf, len) ? NULL : buf;
 }
 
