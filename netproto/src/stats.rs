@@ -27,7 +27,7 @@ pub struct Counters {
     pub mtu_fallbacks: u64,
     /// Fallbacks to single datagrams after bursts to a peer were found not to arrive.
     pub burst_fallbacks: u64,
-    /// Sessions that fell back to checking all bytes of each datagram, after pages were damaged.
+    /// Fallbacks to checking all bytes of each datagram, after pages were damaged.
     pub checksum_fallbacks: u64,
     /// Buffer requests that the pool passed to the fallback allocator.
     pub buffer_misses: u64,

@@ -34,7 +34,7 @@ use crate::msg::Kind;
 use crate::pool::{Pool, Purpose};
 use crate::stats::Counters;
 use crate::time::Instant;
-use crate::wire::{DatagramKind, Header};
+use crate::wire::Header;
 
 pub use crate::link::{Batching, PageBurst, Transmit};
 
@@ -214,13 +214,8 @@ impl<C: SharedBuffer> Transport<C> {
         if self.events.len().saturating_add(EVENTS_SPARE) > EVENTS_MAX {
             return Err(DatagramError::Overrun);
         }
-        let receive = |link: &mut Link<C>, cx: &mut Context<'_>| {
-            let is_amid = header.kind == DatagramKind::Pages && link.is_amid_arrivals(now);
-            let before = (cx.counters.rx_messages, cx.events.len());
-            let outcome = link.on_datagram(now, &header, body, cx);
-            (outcome, is_amid && before == (cx.counters.rx_messages, cx.events.len()))
-        };
-        self.visit(header.source, receive).unwrap_or(Err(DatagramError::UnknownPeer))
+        self.visit(header.source, |link, cx| link.receive(now, (&header, body), cx))
+            .unwrap_or(Err(DatagramError::UnknownPeer))
     }
 
     /// Runs the timers. Call it at or after [`Transport::poll_timeout`]; an early call is harmless.
@@ -455,7 +450,7 @@ impl<C: SharedBuffer> Transport<C> {
     ) -> Option<PageBurst> {
         let now = self.advance_agenda(now);
         let (class, slot) = self.agenda.next_sender(self.transmit_cursor)?;
-        if class != Class::Bulk || !self.link(slot)?.has_pages() {
+        if class != Class::Bulk || !self.link(slot)?.has_pages(now) {
             return None;
         }
         let burst =
@@ -477,7 +472,7 @@ impl<C: SharedBuffer> Transport<C> {
     }
 
     /// Reports that [`crate::page::decode_data`] has rejected a page. The link has acknowledged it,
-    /// so it has to be requested again, which is slow. The peer therefore stops sending datagrams
+    /// so it has to be requested again, which is slow. The peer therefore suspends the datagrams
     /// whose checksums omit the pages. If the queue is full, the next damaged page tells it.
     pub fn report_damaged_page(&mut self, now: Instant, from: Slot) {
         if self.link(from).is_some_and(Link::receives_pages) {
@@ -508,7 +503,8 @@ impl<C: SharedBuffer> Transport<C> {
         transmit.parts(head, move |content| link.map_or(&[], |link| link.segment(content)))
     }
 
-    /// Returns the next message, by class and then round-robin among peers.
+    /// Returns the next message, by class and then round-robin among peers. The pages in a
+    /// [`Kind::PAGE_DATA`] may be damaged, so only [`crate::page::decode_data`] may read them.
     pub fn poll_message(&mut self) -> Option<Message> {
         loop {
             let (class, slot) = self.agenda.next_message(self.message_cursor)?;
@@ -517,7 +513,8 @@ impl<C: SharedBuffer> Transport<C> {
             if message.kind != Kind::PAGE_DAMAGED {
                 return Some(message);
             }
-            self.with_link(slot, Link::on_pages_damaged);
+            let now = self.agenda_time;
+            self.with_link(slot, |link, cx| link.on_pages_damaged(now, cx));
             self.recycle(message.payload);
         }
     }

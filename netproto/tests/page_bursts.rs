@@ -228,6 +228,40 @@ fn after_a_damaged_page_the_link_repairs_damage_itself() {
     (0..4).for_each(|_| pair.queue(&[PageStatus::Data; 15]));
     pair.run(3000, &mut damage);
     assert_eq!((pair.rejected, pair.received.len()), (1, 60));
+    pair.run(60_000, |_| true);
+    assert!(!pair.transfer(&[PageStatus::Data]).is_empty(), "the fallback has expired");
+}
+
+#[test]
+fn reordered_and_duplicated_datagrams_are_reassembled() {
+    let (mut rng, mut pair) = (Rng::new(2), Pair::new(release::VERSION, true));
+    let mut earlier = Vec::new();
+    (0..10).for_each(|_| pair.queue(&[PageStatus::Data; 15]));
+    pair.run(5000, |datagram| {
+        earlier.push(datagram.clone());
+        if rng.one_in(10) {
+            datagram.clone_from(&earlier[rng.index(earlier.len())]);
+        }
+        true
+    });
+    assert_eq!((pair.received.len(), pair.rejected), (150, 0));
+    assert!(pair.nodes[1].counters().rx_fragments_again > 0);
+}
+
+#[test]
+fn any_length_and_offset_is_refused_without_a_panic() {
+    let mut pair = Pair::new(release::VERSION, true);
+    let good = pair.transfer(&[PageStatus::Data]).swap_remove(0);
+    for len in (48..120).chain([4200, MTU_PAYLOAD_MAX]) {
+        for offset in [1, 31, 32, 4127, 4128, u16::MAX] {
+            let mut datagram = good.clone();
+            datagram[32..34].copy_from_slice(&(len - 48).to_le_bytes());
+            datagram[64..66].copy_from_slice(&offset.to_le_bytes());
+            datagram.resize(len.into(), 0);
+            let outcome = pair.nodes[1].handle_datagram(pair.now, &datagram);
+            assert_eq!(outcome, Err(DatagramError::BadChecksum));
+        }
+    }
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::time::Instant;
 const NEVER: Instant = Instant::from_ns(u64::MAX);
 
 /// What one link has to do. The default is nothing.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Needs {
     /// The urgency of the datagram that it can send now.
     sends: Option<Class>,

@@ -10,13 +10,17 @@ use super::gather::Batching;
 use super::payload::SharedBuffer;
 use super::state::{Context, Link};
 use crate::config::Config;
+use crate::error::DatagramError;
 use crate::event::Class;
 use crate::id::Slot;
 use crate::limits::REPLY_PAGES_MAX;
 use crate::release;
-use crate::time::Instant;
+use crate::time::{Duration, Instant};
 use crate::wire::pages::HEAD_LEN;
 use crate::wire::{DatagramKind, Header};
+
+/// The fallback expires, because a page that is written while it is sent fails its checksum too.
+const FULL_CHECKS_TIME: Duration = Duration::from_ms(60_000);
 
 /// Consecutive datagrams from [`crate::Transport::poll_pages`]. All but the last have the same
 /// length, so they can be sent as one segmentation offload burst.
@@ -80,21 +84,20 @@ impl<C: SharedBuffer> Link<C> {
     }
 
     /// Whether the bulk data that is due can be sent by [`Self::write_pages`].
-    pub(crate) fn has_pages(&self) -> bool {
+    pub(crate) fn has_pages(&self, now: Instant) -> bool {
         Class::Bulk.of(&self.send).has_pages(self.data_max())
-            && self.session.as_ref().is_some_and(|session| !session.damages_pages)
+            && self.session.as_ref().is_some_and(|session| session.full_checks_until <= now)
             && self.last_peer.is_some_and(|it| it.peer.hello.module_version >= release::PAGES)
             && self.batching() == Batching::Allowed
             && !self.flight.is_probe_pending()
     }
 
-    /// Has the rest of the session check all bytes of each datagram, so that a damaged one is
-    /// retransmitted by the link.
-    pub(crate) fn on_pages_damaged(&mut self, cx: &mut Context<'_>) {
-        if let Some(session) = self.session.as_mut().filter(|session| !session.damages_pages) {
-            session.damages_pages = true;
+    /// Checks all bytes of each datagram for a while, so that the link retransmits damaged ones.
+    pub(crate) fn on_pages_damaged(&mut self, now: Instant, cx: &mut Context<'_>) {
+        if let Some(session) = self.session.as_mut().filter(|it| it.full_checks_until <= now) {
+            session.full_checks_until = now.after(FULL_CHECKS_TIME);
             cx.counters.checksum_fallbacks = cx.counters.checksum_fallbacks.saturating_add(1);
-            log::info!("peer {}: pages arrive damaged despite the UDP checksum", self.slot);
+            log::debug!("peer {}: a page has failed its checksum", self.slot);
         }
     }
 
@@ -103,9 +106,25 @@ impl<C: SharedBuffer> Link<C> {
         self.session.as_ref().is_some_and(|session| session.receives_pages)
     }
 
+    /// Like [`Self::on_datagram`], but also returns whether the needs are known to be the same.
+    pub(crate) fn receive(
+        &mut self,
+        now: Instant,
+        (header, body): (&Header, &[u8]),
+        cx: &mut Context<'_>,
+    ) -> (Result<(), DatagramError>, bool) {
+        let is_amid = header.kind == DatagramKind::Pages && self.is_amid_arrivals(now);
+        let needs = (cfg!(debug_assertions) && is_amid).then(|| self.needs(now, cx.config));
+        let before = (cx.counters.rx_messages, cx.events.len());
+        let outcome = self.on_datagram(now, header, body, cx);
+        let is_unchanged = is_amid && before == (cx.counters.rx_messages, cx.events.len());
+        debug_assert!(!is_unchanged || needs == Some(self.needs(now, cx.config)));
+        (outcome, is_unchanged)
+    }
+
     /// Whether an acknowledgement is due at once, for datagrams that arrived at `now`. A further
     /// fragment then changes the link's needs only if it completes a message or ends the session.
-    pub(crate) fn is_amid_arrivals(&self, now: Instant) -> bool {
+    fn is_amid_arrivals(&self, now: Instant) -> bool {
         self.session.as_ref().is_some_and(|it| it.last_heard == now && it.received.is_immediate())
     }
 

@@ -17,8 +17,8 @@ const ZERO_COPY_LEN_MIN: usize = 1024;
 /// A shared buffer that a message can reference until it is acknowledged.
 ///
 /// A clone must refer to the same bytes, whose length and contents must not change while a
-/// reference exists. If they change while a packet is being sent, it fails its checksum and is
-/// retransmitted.
+/// reference exists. If they change while a packet is being sent, the packet or the page fails its
+/// checksum, and is sent again.
 pub trait SharedBuffer: AsRef<[u8]> + Clone + Debug {}
 
 impl<T: AsRef<[u8]> + Clone + Debug> SharedBuffer for T {}

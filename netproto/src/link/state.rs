@@ -73,8 +73,8 @@ pub(super) struct Session {
     pub(super) pongs: [Option<u64>; PENDING_PONGS_MAX],
     /// The packets with data that were sent or received since the last pong.
     pub(super) recent_packets: u8,
-    /// Whether the peer has reported a damaged page.
-    pub(super) damages_pages: bool,
+    /// Until when datagrams are checked in full, because the peer has reported a damaged page.
+    pub(super) full_checks_until: Instant,
     /// Whether the peer has sent a `Pages` datagram.
     pub(super) receives_pages: bool,
     pub(super) rtt: Rtt,
@@ -188,7 +188,7 @@ impl<C: SharedBuffer> Link<C> {
             pongs: [None; PENDING_PONGS_MAX],
             // The first pong comes too early to show that the link is idle.
             recent_packets: BUSY_PACKETS,
-            damages_pages: false,
+            full_checks_until: Instant::ZERO,
             receives_pages: false,
             rtt: Rtt::new(cx.config),
             received: ReceivedPackets::new(),

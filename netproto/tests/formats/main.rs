@@ -32,7 +32,7 @@ fn start(bytes: &[u8]) -> &[u8] {
 
 #[test]
 fn every_message_has_a_format() {
-    // Messages between daemons are opaque, and a lapse has no payload.
+    // Messages between daemons are opaque, and the other two have no payload.
     let unstructured = [Kind::DAEMON, Kind::LEASE_LAPSED, Kind::PAGE_DAMAGED];
     let kinds = Kind::ALL.iter().filter(|kind| !unstructured.contains(kind));
     for kind in kinds.clone() {

@@ -220,7 +220,8 @@ impl Received {
     pub fn datagram<'a>(&'a self, index: usize, bounce: &'a mut [u8]) -> Option<&'a [u8]> {
         let start = index.checked_mul(self.segment_len).filter(|_| index < self.count())?;
         let len = self.len.checked_sub(start)?.min(self.segment_len).min(bounce.len());
-        // SAFETY: the packet is live; `bounce` is writable for `len`.
+        // SAFETY: the packet is live; `bounce` is writable for `len`. The call moves a cursor in
+        // the skb, which cannot race, because this type is not `Sync`.
         let bytes =
             unsafe { raw::kpi_burst_bytes(self.raw.as_ptr(), start, bounce.as_mut_ptr(), len) };
         if bytes.is_null() {
