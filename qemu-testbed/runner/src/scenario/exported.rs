@@ -21,6 +21,11 @@ pub(super) fn restorable(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "checkpoint/restorable.py")
 }
 
+/// A rollback of a job in tandem keeps what the job has created between two checkpoints.
+pub(super) fn changes(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "checkpoint/changes.py")
+}
+
 /// After a reboot into another kernel and C library, and after the reboot back.
 pub(super) fn reboot(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "checkpoint/exported.py save")?;

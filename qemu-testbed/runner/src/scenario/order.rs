@@ -172,6 +172,7 @@ const ORDER: &[&[Scenario]] = &[
         long("checkpoint-file", exported::file).packaged(),
         quick("checkpoint-file-kinds", exported::kinds),
         long("checkpoint-restorable", exported::restorable).packaged(),
+        long("checkpoint-changes", exported::changes).packaged(),
         long("checkpoint-save", saving::run).packaged(),
         long("checkpoint-reboot", exported::reboot),
     ],
