@@ -6,8 +6,9 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use netproto::msg::page::{PageData, PageStatus};
-use netproto::{Class, Config, Instant, PayloadPart, RequestId, SendError, SpaceId};
-use sim::{incarnation, slot, Shared, Transport, MS};
+use netproto::transport::PageBurst;
+use netproto::{release, Class, Config, Instant, PayloadPart, RequestId, SendError, SpaceId};
+use sim::{incarnation, slot, Shared, Transport, BURST_LEN_MAX, MS};
 
 /// An allocator that counts allocations while `IS_COUNTING` is set.
 struct Counting;
@@ -16,6 +17,7 @@ static IS_COUNTING: AtomicBool = AtomicBool::new(false);
 static COUNT: AtomicU64 = AtomicU64::new(0);
 /// The number of datagrams sent.
 static SENT: AtomicU64 = AtomicU64::new(0);
+static PAGE_BURSTS: AtomicU64 = AtomicU64::new(0);
 
 // SAFETY: every call is forwarded unchanged to the system allocator.
 unsafe impl GlobalAlloc for Counting {
@@ -38,14 +40,28 @@ static ALLOCATOR: Counting = Counting;
 
 fn node(own: usize) -> Transport {
     let config = Config::new(slot(own), incarnation(own, 1), || 0);
+    let config = Config { module_version: release::VERSION, ..config };
     let mut transport = Transport::new(config).expect("good settings");
     transport.add_peer(Instant::from_ns(1), slot(1 - own)).expect("a free slot");
     transport
 }
 
-/// Runs both nodes, drops every `loss`th datagram, and returns the number of messages delivered.
+/// Delivers a datagram, except for every `loss`th.
+fn carry<'a>(parts: impl Iterator<Item = &'a [u8]>, to: &mut Transport, now: Instant, loss: u64) {
+    let (mut datagram, mut len) = ([0; 2_000], 0);
+    for part in parts {
+        datagram[len..len + part.len()].copy_from_slice(part);
+        len += part.len();
+    }
+    let sent = SENT.fetch_add(1, Ordering::Relaxed);
+    if loss == 0 || sent % loss != 0 {
+        to.handle_datagram(now, &datagram[..len]).expect("good");
+    }
+}
+
+/// Runs both nodes with the module's send loop, and returns the number of messages delivered.
 fn exchange(nodes: &mut [Transport; 2], now_ns: &mut u64, span_ns: u64, loss: u64) -> u64 {
-    let (mut buffer, mut datagram) = ([0; 2_000], [0; 2_000]);
+    let (mut buffer, mut heads) = ([0; 2_000], [0; PageBurst::HEADS_LEN]);
     let mut delivered = 0;
     let end_ns = *now_ns + span_ns;
     while *now_ns < end_ns {
@@ -57,15 +73,18 @@ fn exchange(nodes: &mut [Transport; 2], now_ns: &mut u64, span_ns: u64, loss: u6
                 delivered += 1;
                 nodes[own].recycle(message.payload);
             }
-            while let Some(transmit) = nodes[own].poll_transmit(now, &mut buffer) {
-                let mut len = 0;
-                for part in nodes[own].parts(&transmit, &buffer) {
-                    datagram[len..len + part.len()].copy_from_slice(part);
-                    len += part.len();
-                }
-                let sent = SENT.fetch_add(1, Ordering::Relaxed);
-                if loss == 0 || sent % loss != 0 {
-                    nodes[1 - own].handle_datagram(now, &datagram[..len]).expect("good");
+            let [first, second] = &mut *nodes;
+            let (from, to) = if own == 0 { (first, second) } else { (second, first) };
+            loop {
+                if let Some(burst) = from.poll_pages(now, &mut heads, BURST_LEN_MAX) {
+                    PAGE_BURSTS.fetch_add(1, Ordering::Relaxed);
+                    for single in burst.singles() {
+                        carry(from.page_parts(&single, &heads).expect("queued"), to, now, loss);
+                    }
+                } else if let Some(transmit) = from.poll_transmit(now, &mut buffer) {
+                    carry(from.parts(&transmit, &buffer), to, now, loss);
+                } else {
+                    break;
                 }
             }
             while nodes[own].poll_event().is_some() {}
@@ -107,6 +126,7 @@ fn paging_allocates_nothing() {
     IS_COUNTING.store(false, Ordering::Relaxed);
     assert_eq!(COUNT.load(Ordering::Relaxed), 0, "allocations");
     assert_eq!(delivered, sent);
+    assert!(PAGE_BURSTS.load(Ordering::Relaxed) > 100, "{PAGE_BURSTS:?}");
     assert!(nodes[0].counters().tx_contents_held > 900, "{}", nodes[0].counters().tx_contents_held);
     assert_eq!(Shared::strong_count(&shared), 1, "all was let go");
     assert!(sent > 1_900 && nodes[0].counters().tx_packets_lost > 100, "{sent}");

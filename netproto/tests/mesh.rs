@@ -3,7 +3,7 @@
 mod sim;
 
 use holon_simkit::{Path, Rng};
-use netproto::Class;
+use netproto::{release, Class, Config};
 use sim::{Sim, MS, SECOND};
 
 /// The random parameters of a run. Most fault types are disabled in some runs.
@@ -87,6 +87,9 @@ fn disturb(sim: &mut Sim, params: &Params, rng: &mut Rng) {
         let len = usize::try_from(rng.below(params.len_max)).expect("small");
         let _ = sim.send(node, other, class, len);
     }
+    if is_awake && rng.chance(params.send_ppm / 20) {
+        let _ = sim.send_reply(node, other, rng.pick(&[1, 1, 3, 15]));
+    }
 }
 
 /// Removes all faults except loss, and checks that all nodes reconnect and all messages arrive.
@@ -118,8 +121,8 @@ fn heal(sim: &mut Sim, seed: u64) {
 }
 
 /// Counts the rare events, to check the runs' coverage.
-fn rare_cases(sim: &Sim) -> [u64; 9] {
-    let mut sums = [0; 9];
+fn rare_cases(sim: &Sim) -> [u64; 10] {
+    let mut sums = [0; 10];
     for transport in sim.nodes.iter().filter_map(|node| node.transport.as_ref()) {
         let c = transport.counters();
         let counts = [
@@ -135,16 +138,23 @@ fn rare_cases(sim: &Sim) -> [u64; 9] {
         ];
         sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
+    sums[9] = sim.page_bursts;
     sums
 }
 
-fn run(seed: u64) -> (u64, u64, [u64; 9]) {
+/// Configures the current release, to which replies of pages are sent in bursts.
+fn current<const MTU_PAYLOAD: u16>(config: &mut Config) {
+    config.module_version = release::VERSION;
+    config.mtu_payload = MTU_PAYLOAD;
+}
+
+fn run(seed: u64) -> (u64, u64, [u64; 10]) {
     let mut rng = Rng::new(seed);
     let params = draw(&mut rng);
     let mut sim = match params.mtu_payload {
-        1232 => Sim::with(seed, params.nodes, |config| config.mtu_payload = 1232),
-        8952 => Sim::with(seed, params.nodes, |config| config.mtu_payload = 8952),
-        _ => Sim::new(seed, params.nodes),
+        1232 => Sim::with(seed, params.nodes, current::<1232>),
+        8952 => Sim::with(seed, params.nodes, current::<8952>),
+        _ => Sim::with(seed, params.nodes, |config| config.module_version = release::VERSION),
     };
     sim.net.each_path(|path| *path = params.path);
     for _ in 0..rng.between(500, 4_000) {
@@ -152,12 +162,13 @@ fn run(seed: u64) -> (u64, u64, [u64; 9]) {
         sim.run_for(MS);
     }
     heal(&mut sim, seed);
+    assert!(sim.oracle.damaged_replies == 0 || params.path.corrupt_ppm > 0, "a damaged page");
     (sim.trace.value(), sim.oracle.delivered, rare_cases(&sim))
 }
 
 fn run_seeds(first: u64, count: u64) {
     let mut delivered = 0;
-    let mut rare = [0; 9];
+    let mut rare = [0; 10];
     for seed in first..first + count {
         if std::env::var_os("HOLON_SIM_VERBOSE").is_some() {
             eprintln!("seed {seed}: {:?}", draw(&mut Rng::new(seed)));
@@ -172,11 +183,11 @@ fn run_seeds(first: u64, count: u64) {
     }
     println!(
         "lost, probes, timeouts, fragments sent again, busy, fragments got again, messages \
-         dropped, downs, referred to: {rare:?}"
+         dropped, downs, referred to, bursts of pages: {rare:?}"
     );
     // Full queues and dropped messages are too rare to require in every batch.
-    let [lost, probes, timeouts, again, _, got_again, _, downs, held] = rare;
-    let usual = [lost, probes, timeouts, again, got_again, downs, held];
+    let [lost, probes, timeouts, again, _, got_again, _, downs, held, bursts] = rare;
+    let usual = [lost, probes, timeouts, again, got_again, downs, held, bursts];
     assert!(usual.iter().all(|count| *count > 0), "a case that never came up: {rare:?}");
     assert!(delivered > count * 10, "the runs did something");
 }

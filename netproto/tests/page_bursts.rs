@@ -1,5 +1,7 @@
 //! Replies of pages that are sent a burst at a time, in datagrams whose checksums omit the pages.
 
+mod sim;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -12,12 +14,11 @@ use netproto::{
     page, release, Class, Config, DatagramError, Incarnation, Instant, PayloadPart, RequestId,
     Slot, SpaceId,
 };
+use sim::{Sim, BURST_LEN_MAX, MS, SECOND};
 
 type Page = Arc<[u8]>;
 type Transport = netproto::Transport<Page>;
 
-const MS: u64 = 1_000_000;
-const BURST_LEN_MAX: usize = 65_400;
 const HEAD_LEN: usize = 70;
 
 fn slot(number: u8) -> Slot {
@@ -246,6 +247,49 @@ fn reordered_and_duplicated_datagrams_are_reassembled() {
     });
     assert_eq!((pair.received.len(), pair.rejected), (150, 0));
     assert!(pair.nodes[1].counters().rx_fragments_again > 0);
+}
+
+#[test]
+fn a_reset_in_the_middle_of_a_reply_leaves_nothing_of_it() {
+    let mut pair = Pair::new(release::VERSION, true);
+    pair.queue(&[PageStatus::Data; 15]);
+    let (now, mut buffer) = (pair.now, [0; 9000]);
+    let burst = loop {
+        if let Some(burst) = pair.nodes[0].poll_pages(now, &mut buffer, 10_000) {
+            break burst;
+        }
+        assert!(pair.nodes[0].poll_transmit(now, &mut buffer).is_some(), "the reply is due");
+    };
+    let datagrams = segments(&pair.nodes[0], &burst, &buffer);
+    assert_eq!(pair.nodes[1].handle_datagram(now, &datagrams[0]), Ok(()));
+    pair.nodes[0].reset_session(now, slot(1)).expect("known");
+    assert!(pair.nodes[0].page_parts(&burst, &buffer).is_none(), "its pages were released");
+    pair.run(10_000, |datagram| {
+        assert!(!is_pages(datagram), "the rest of the reply was sent");
+        true
+    });
+    // Late datagrams must not become part of the first reply of the new session.
+    for datagram in &datagrams {
+        let _ = pair.nodes[1].handle_datagram(pair.now, datagram);
+    }
+    assert!(!pair.transfer(&[PageStatus::Data; 15]).is_empty());
+    assert_eq!((pair.received.first(), pair.rejected), (Some(&15), 0));
+}
+
+#[test]
+fn each_of_several_peers_gets_its_own_pages() {
+    let mut sim = Sim::with(1, 4, |config| config.module_version = release::VERSION);
+    sim.connect();
+    sim.run_for(SECOND);
+    for _ in 0..10 {
+        for peer in 1..4 {
+            assert_eq!(sim.send_reply(0, peer, 15), Ok(()));
+        }
+    }
+    sim.run_until(5 * SECOND, "all arrived", |sim| sim.oracle.outstanding() == 0);
+    sim.run_for(SECOND);
+    assert_eq!((sim.oracle.delivered, sim.oracle.damaged_replies, sim.held()), (30, 0, 0));
+    assert!(sim.page_bursts >= 30, "{} bursts", sim.page_bursts);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 
 use holon_simkit::{Net, Rng, Trace};
 use netproto::{
-    transport::{Batching, Transmit},
+    transport::{Batching, PageBurst, Transmit},
     wire::header::is_urgent,
     Class, Config, Event, Incarnation, Instant, Kind, Lane, PayloadPart, SendError, Slot,
 };
@@ -20,6 +20,8 @@ pub(crate) type Transport = netproto::Transport<Shared>;
 
 pub(crate) const MS: u64 = 1_000_000;
 pub(crate) const SECOND: u64 = 1000 * MS;
+/// The module's limit for a burst.
+pub(crate) const BURST_LEN_MAX: usize = 65_400;
 
 /// What a node's network card does with a segmentation offload burst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,12 +39,16 @@ impl Card {
         all.chunk_by(move |a, b| {
             key(a) == key(b) && a.0.batching() != Batching::Alone && b.0.len() <= a.0.len()
         })
-        .flat_map(move |burst| match self {
+        .flat_map(move |burst| self.intact(burst))
+    }
+
+    fn intact<T>(self, burst: &[T]) -> &[T] {
+        match self {
             Self::DropsBursts if burst.len() > 1 => &burst[..0],
             Self::DamagesFirst if burst.len() > 1 => &burst[1..],
             Self::SendsFirstOnly => &burst[..1],
             _ => burst,
-        })
+        }
     }
 }
 
@@ -72,6 +78,8 @@ pub(crate) struct Sim {
     pub(crate) tweak: fn(&mut Config),
     /// All events in order: time, node, event.
     pub(crate) events: Vec<(u64, usize, Event)>,
+    /// The number of bursts from `poll_pages`.
+    pub(crate) page_bursts: u64,
     /// Every zero-copy buffer created so far, to detect leaks.
     held: Vec<Weak<[u8]>>,
 }
@@ -113,6 +121,7 @@ impl Sim {
             trace: Trace::new(),
             tweak,
             events: Vec::new(),
+            page_bursts: 0,
             held: Vec::new(),
         };
         (0..count).for_each(|node| sim.start(node));
@@ -185,6 +194,29 @@ impl Sim {
         outcome
     }
 
+    /// Sends a bulk reply of `count` pages, of which every second one is copied.
+    pub(crate) fn send_reply(
+        &mut self,
+        from: usize,
+        to: usize,
+        count: u64,
+    ) -> Result<(), SendError> {
+        let composed = self.oracle.compose_reply((from, to), count);
+        let pages: Vec<_> =
+            composed.iter().map(|(data, bytes)| (*data, self.share(bytes))).collect();
+        let mut list = Vec::new();
+        for (data, page) in &pages {
+            let is_held = data.index % 2 == 0;
+            let part =
+                if is_held { PayloadPart::Held(page) } else { PayloadPart::Bytes(&page[..]) };
+            list.push((*data, part));
+        }
+        self.transport(from).send_pages(slot(to), Class::Bulk, &list)?;
+        self.oracle.on_reply_sent((from, to), count);
+        self.drain(from);
+        Ok(())
+    }
+
     /// Creates a zero-copy buffer whose lifetime is tracked.
     pub(crate) fn share(&mut self, bytes: &[u8]) -> Shared {
         let shared = Shared::from(bytes);
@@ -211,20 +243,43 @@ impl Sim {
             self.events.push((self.now_ns, node, event));
         }
         while let Some(message) = if is_lazy { None } else { transport.poll_message() } {
-            self.oracle.on_message(node, &message);
+            if message.kind != Kind::PAGE_DATA {
+                self.oracle.on_message(node, &message);
+            } else if !self.oracle.on_reply(node, &message) {
+                transport.report_damaged_page(now, message.from);
+            }
             self.trace.note(&message.payload);
             transport.recycle(message.payload);
         }
         assert!(is_lazy || !transport.has_ready(), "not all was taken");
-        let mut buffer = [0; 9000];
+        self.send_due(node, &mut transport);
+        self.nodes[node].timer_ns = transport.poll_timeout().map(Instant::as_ns);
+        self.nodes[node].transport = Some(transport);
+    }
+
+    /// Sends every datagram that is due, with the same loop as the module.
+    fn send_due(&mut self, node: usize, transport: &mut Transport) {
+        let now = self.now();
+        let (mut buffer, mut heads) = ([0; 9000], [0; PageBurst::HEADS_LEN]);
         let mut burst = Vec::new();
-        while let Some(transmit) = transport.poll_transmit(now, &mut buffer) {
-            let head = buffer[..transmit.inline_len()].to_vec();
-            burst.push((transmit, head));
-            assert!(burst.len() < 100_000, "a node that sends for ever");
+        for _ in 0..100_000 {
+            if let Some(pages) = transport.poll_pages(now, &mut heads, BURST_LEN_MAX) {
+                self.flush(node, transport, &burst);
+                burst.clear();
+                self.flush_pages(node, transport, &pages, &heads);
+            } else if let Some(transmit) = transport.poll_transmit(now, &mut buffer) {
+                let head = buffer[..transmit.inline_len()].to_vec();
+                burst.push((transmit, head));
+            } else {
+                return self.flush(node, transport, &burst);
+            }
         }
-        // Resolve the slices only after polling all datagrams, as the module does for a burst.
-        for (transmit, head) in self.nodes[node].card.pass(&burst) {
+        panic!("a node that sends for ever");
+    }
+
+    /// Resolves the slices only after all datagrams have been polled, as the module does.
+    fn flush(&mut self, node: usize, transport: &Transport, burst: &[(Transmit, Vec<u8>)]) {
+        for (transmit, head) in self.nodes[node].card.pass(burst) {
             let to = transmit.slot();
             let path_max = transport.peer(to).map(|info| usize::from(info.mtu_payload));
             assert!(Some(transmit.len()) <= path_max, "datagram too long");
@@ -235,8 +290,22 @@ impl Sim {
             self.trace.note(&bytes);
             self.net.send(self.now_ns, (node, to.index()), &bytes, &mut self.rng);
         }
-        self.nodes[node].timer_ns = transport.poll_timeout().map(Instant::as_ns);
-        self.nodes[node].transport = Some(transport);
+    }
+
+    fn flush_pages(&mut self, node: usize, transport: &Transport, pages: &PageBurst, heads: &[u8]) {
+        let to = pages.slot();
+        let path_max = transport.peer(to).map(|info| usize::from(info.mtu_payload));
+        assert!(Some(pages.segment_len()) <= path_max, "datagram too long");
+        let parts: Vec<&[u8]> = transport.page_parts(pages, heads).expect("queued").collect();
+        assert!(parts.len() <= PageBurst::PARTS_MAX, "too many parts");
+        let bytes = parts.concat();
+        assert!(bytes.len() == pages.total_len() && bytes.len() <= BURST_LEN_MAX);
+        let datagrams: Vec<&[u8]> = bytes.chunks(pages.segment_len()).collect();
+        for datagram in self.nodes[node].card.intact(&datagrams) {
+            self.trace.note(datagram);
+            self.net.send(self.now_ns, (node, to.index()), datagram, &mut self.rng);
+        }
+        self.page_bursts += 1;
     }
 
     pub(crate) fn deliver(&mut self, node: usize, bytes: &[u8]) {

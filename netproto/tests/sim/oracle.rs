@@ -1,12 +1,15 @@
 //! Records the messages sent, and panics if the transport violates a guarantee.
 //!
 //! Messages must arrive intact, once, in order within their class, without gaps, and only while a
-//! session is up. Each peer's events must alternate between up and down.
+//! session is up. Each peer's events must alternate between up and down. Replies of pages may
+//! arrive in any order, and a page may be damaged if its own checksum shows that.
 
 use std::collections::{HashMap, VecDeque};
 
 use holon_simkit::Rng;
-use netproto::{Class, DownReason, Event, Message, Slot};
+use netproto::msg::page::{PageData, PageStatus};
+use netproto::wire::checksum;
+use netproto::{Class, DownReason, Event, Message, RequestId, Slot, SpaceId};
 
 /// One direction of one class.
 type Lane = (usize, usize, Class);
@@ -20,6 +23,10 @@ pub(crate) struct Oracle {
     /// The number of sessions that a node has had with a peer, over all its incarnations.
     sessions: HashMap<(usize, usize), u64>,
     up: HashMap<(usize, usize), bool>,
+    /// Replies sent and not yet arrived, by request: (lane, session of the sender, page count).
+    replies: HashMap<u64, (Lane, u64, u64)>,
+    next_request: u64,
+    pub(crate) damaged_replies: u64,
     pub(crate) delivered: u64,
     pub(crate) downs: Vec<(u64, usize, usize, Option<DownReason>)>,
     pub(crate) ups: u64,
@@ -42,6 +49,18 @@ fn pattern(lane: Lane, session: u64, number: u64, len: usize) -> Vec<u8> {
     }
     bytes.truncate(len + 24);
     bytes
+}
+
+fn reply(lane: Lane, request: u64, count: u64) -> Vec<(PageData, Vec<u8>)> {
+    let page = |index| {
+        let bytes = pattern(lane, request, index, 4096 - 24);
+        let (status, page_sum) = (PageStatus::Data, checksum(&[bytes.as_slice()]));
+        (
+            PageData { request: RequestId(request), space: SpaceId(3), index, status, page_sum },
+            bytes,
+        )
+    };
+    (0..count).map(page).collect()
 }
 
 impl Oracle {
@@ -67,13 +86,53 @@ impl Oracle {
         *number += 1;
     }
 
+    /// The pages of the next reply.
+    pub(crate) fn compose_reply(
+        &self,
+        (from, to): (usize, usize),
+        count: u64,
+    ) -> Vec<(PageData, Vec<u8>)> {
+        reply((from, to, Class::Bulk), self.next_request, count)
+    }
+
+    /// Records that the transport accepted the reply from `compose_reply`.
+    pub(crate) fn on_reply_sent(&mut self, (from, to): (usize, usize), count: u64) {
+        let session = self.session(from, to);
+        self.replies.insert(self.next_request, ((from, to, Class::Bulk), session, count));
+        self.next_request += 1;
+    }
+
+    /// Checks a reply of pages, and returns whether all of them have passed their checksums.
+    pub(crate) fn on_reply(&mut self, node: usize, message: &Message) -> bool {
+        let lane = (index(message.from), node, message.class);
+        assert!(self.is_up(node, lane.0), "reply from a peer that is not up: {lane:?}");
+        let mut rest = message.payload.as_slice();
+        let request = PageData::decode_first(rest).expect("an intact header").0.request.0;
+        let (sent_in, _, count) = self.replies.remove(&request).expect("sent, and not yet arrived");
+        assert_eq!(lane, sent_in);
+        let mut is_intact = true;
+        for (sent, bytes) in reply(lane, request, count) {
+            let is_accepted = netproto::page::decode_data(rest).is_ok();
+            let (data, content, next) = PageData::decode_first(rest).expect("an intact header");
+            assert_eq!((data, is_accepted), (sent, content == bytes.as_slice()));
+            is_intact &= is_accepted;
+            rest = next;
+        }
+        assert!(rest.is_empty(), "a reply that is too long in {lane:?}");
+        self.damaged_replies += u64::from(!is_intact);
+        self.delivered += 1;
+        is_intact
+    }
+
     /// The number of undelivered messages in sessions that are still up.
     pub(crate) fn outstanding(&self) -> usize {
         let is_live = |lane: &Lane, session: u64| {
             self.is_up(lane.0, lane.1) && self.session(lane.0, lane.1) == session
         };
         let lanes = self.sent.iter();
-        lanes.map(|(lane, all)| all.iter().filter(|(s, _)| is_live(lane, *s)).count()).sum()
+        let messages: usize =
+            lanes.map(|(lane, all)| all.iter().filter(|(s, _)| is_live(lane, *s)).count()).sum();
+        messages + self.replies.values().filter(|(lane, s, _)| is_live(lane, *s)).count()
     }
 
     pub(crate) fn on_message(&mut self, node: usize, message: &Message) {
