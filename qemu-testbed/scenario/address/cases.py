@@ -1,5 +1,5 @@
-"""cases.py [CASE...]: a job with its own address moves with sockets in every state. Its peer is
-another such job."""
+"""cases.py [--except] CASE...: a job with its own address moves with sockets in every state. Its
+peer is another such job."""
 import shlex
 import subprocess
 import sys
@@ -489,7 +489,10 @@ def only_the_node_with_the_address_answers() -> None:
 
 server, client = start(SERVER, SERVER6), start(CLIENT, CLIENT6)
 server("listener = listen(7000)")
-for name in sys.argv[1:] or CASES:
+names = sys.argv[1:] or list(CASES)
+if names[0] == "--except":
+    names = [it for it in CASES if it not in names]
+for name in names:
     print(name, file=sys.stderr, flush=True)
     CASES[name]()
 server.end()

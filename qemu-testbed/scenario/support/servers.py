@@ -29,6 +29,7 @@ from stage import AS_USER, IS_DEBUG, PATIENCE_S, ROUTE, TIMESCALE, eventually, s
 
 DIR = Path("/home/user/servers")
 WAITING = Path("/var/tmp/servers-waiting")
+LOST = Path("/var/tmp/servers-lost")
 PAGE = bytes(range(251)) * 500
 HAVE_ADDRESSES = sys.argv[1] == "--addr"
 # A node cannot reach the addresses of its own jobs, so their clients get a namespace.
@@ -269,9 +270,10 @@ class Pgbench:
 class Server:
     """A server, and a client that uses one lasting connection and a series of new ones."""
 
-    def __init__(self, name: str, options: str = "") -> None:
+    def __init__(self, name: str, options: str = "", first_address: int = 70) -> None:
         command, self.port, self.connect = SERVERS[name]
-        self.host = f"10.77.0.{self.port - 7730}" if HAVE_ADDRESSES else "127.0.0.1"
+        address = f"10.77.0.{first_address + self.port - 7800}"
+        self.host = address if HAVE_ADDRESSES else "127.0.0.1"
         if name == "postgres":
             create_database()
         self.job = start(command, options + (f" --addr {self.host}/24" if HAVE_ADDRESSES else ""))
@@ -373,7 +375,9 @@ def drain(names: list[str]) -> None:
 
 def killed(outcomes: list[str]) -> None:
     restarts = "restarts" in outcomes
-    server = Server("redis", "--restart exec" if restarts else "")
+    # A lost job keeps its address for a while, so the next one takes another.
+    lost = LOST.read_text() if LOST.exists() else ""
+    server = Server("redis", "--restart exec" if restarts else "", 70 + len(lost.split()))
     # With the job's namespaces on node3, a move there starts at once.
     for node in ("node3", "node2"):
         server.move(node)
@@ -394,7 +398,10 @@ def killed(outcomes: list[str]) -> None:
         if IS_DEBUG:
             # At this time scale, the home would keep the address for five more minutes.
             sh(f"clusterctl job kill -s KILL {server.job}; :")
-        sh(f"clusterctl job wait {server.job}; :")
+        if HAVE_ADDRESSES:
+            LOST.write_text(f"{lost}{server.job}\n")
+        else:
+            sh(f"clusterctl job wait {server.job}; :")
         await_listener(server.port, exists=False)
     else:
         server.end()

@@ -6,16 +6,18 @@ use crate::support::cluster::{eventually, exit, Cluster, SOON};
 use crate::support::network::{between, without_loss};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with};
-use crate::support::servers::{drain, node_killed, servers, source_killed, target_killed, WAITING};
+use crate::support::servers::{
+    await_lost_jobs, drain, node_killed, servers, source_killed, target_killed, WAITING,
+};
 use crate::switch::Faults;
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("address-move", |cluster| {
-        play(cluster, "address/cases.py streams_continue_on_every_node")
+    quick("address-move", |cluster| play(cluster, &format!("address/cases.py {QUICK}"))).packaged(),
+    long("speed-address", busy).packaged(),
+    long("address-cases", |cluster| {
+        play(cluster, &format!("address/cases.py --except {QUICK} {BUSY}"))
     })
     .packaged(),
-    long("speed-address", busy).packaged(),
-    long("address-cases", |cluster| play(cluster, "address/cases.py")).packaged(),
     long("address-servers", |cluster| {
         servers(cluster, "support/servers.py --addr tour redis nginx postgres")
     })
@@ -37,26 +39,29 @@ pub(crate) const ALL: &[Scenario] = &[
     long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")).packaged(),
 ];
 
+const QUICK: &str = "streams_continue_on_every_node";
+const BUSY: &str = "no_packet_is_lost a_busy_server_moves connections_keep_their_own_options \
+                    a_checkpoint_leaves_datagrams_readable a_queue_with_syn_cookies_stays";
+
 fn busy(cluster: &mut Cluster) -> Result<()> {
-    const CASES: &str = "address/cases.py no_packet_is_lost a_busy_server_moves \
-        connections_keep_their_own_options a_checkpoint_leaves_datagrams_readable \
-        a_queue_with_syn_cookies_stays";
-    without_loss(cluster, || play(cluster, CASES))
+    without_loss(cluster, || play(cluster, &format!("address/cases.py {BUSY}")))
 }
 
 /// The clients get their reset even if a third node is late to confirm that it has no process of
 /// the job.
 fn late_peer(cluster: &mut Cluster) -> Result<()> {
-    const WAITS: &str = "journalctl -u holond -n 9 | grep -q 'waiting for its processes'";
+    let began = cluster.sh(1, "date +%s")?;
+    let waits = format!("journalctl -u holond -S @{began} | grep -q 'waiting for its processes'");
     play_with(cluster, "support/servers.py --addr killed ends", WAITING, |cluster| {
         cluster.sh(3, "systemctl kill --kill-whom=main -s STOP holond")?;
         cluster.kill(2)?;
         eventually("the home to wait for node3", SOON * 2, || {
-            Ok(cluster.capture(1, WAITS)?.status.success().then_some(()))
+            Ok(cluster.capture(1, &waits)?.status.success().then_some(()))
         })?;
         cluster.sh(3, "systemctl kill --kill-whom=main -s CONT holond")?;
         cluster.sh(1, &format!("rm {WAITING}")).map(drop)
     })?;
+    await_lost_jobs(cluster)?;
     cluster.start(2)
 }
 

@@ -6,9 +6,7 @@ use crate::support::cluster::Cluster;
 use crate::support::counters;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with, script_on};
-use crate::support::servers::{
-    drain, node_killed, power_off, servers, source_killed, target_killed, WAITING,
-};
+use crate::support::servers::{drain, power_off, servers, source_killed, target_killed, WAITING};
 
 pub(crate) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)).packaged(),
@@ -28,7 +26,6 @@ pub(crate) const ALL: &[Scenario] = &[
         .packaged(),
     long("sockets-clients", |cluster| servers(cluster, "support/servers.py clients")).packaged(),
     long("sockets-drain", |cluster| drain(cluster, "support/servers.py drain")).packaged(),
-    long("sockets-node-killed", |cluster| node_killed(cluster, "killed ends")).packaged(),
     long("sockets-lease-lost", |cluster| with_far_clients(cluster, lease_lost)).packaged(),
     long("sockets-source-killed", |cluster| source_killed(cluster, "killed")).packaged(),
     long("sockets-target-killed", |cluster| target_killed(cluster, "killed")).packaged(),

@@ -12,6 +12,8 @@ use crate::switch::Faults;
 const PACKAGES: &str = "nginx caddy nodejs curl git rsync postgresql-17 default-jre-headless";
 /// `servers.py` creates this file when its servers are on node2, and waits until it is gone.
 pub(crate) const WAITING: &str = "/var/tmp/servers-waiting";
+/// In this file it lists the jobs with an address whose end it has not waited for.
+const LOST: &str = "/var/tmp/servers-lost";
 
 pub(crate) fn servers(cluster: &mut Cluster, words: &str) -> Result<()> {
     unpack(cluster, PACKAGES)?;
@@ -42,6 +44,16 @@ pub(crate) fn node_killed(cluster: &mut Cluster, words: &str) -> Result<()> {
     cluster.start(2)
 }
 
+/// Waits for the end of the lost jobs whose home has kept their address to reset their clients.
+pub(crate) fn await_lost_jobs(cluster: &Cluster) -> Result<()> {
+    for job in cluster.sh(1, &format!("touch {LOST} && cat {LOST} && rm {LOST}"))?.lines() {
+        let waited = cluster.capture(1, &format!("clusterctl job wait {job}"))?;
+        let row = cluster.json(1, &format!("job show {job}"))?;
+        ensure!(row["state"] == "lost" || row["state"] == "ended", "after {waited:?}: {row}");
+    }
+    Ok(())
+}
+
 /// How far a move has got.
 #[derive(Clone, Copy, PartialEq)]
 enum Step {
@@ -54,13 +66,15 @@ pub(crate) fn source_killed(cluster: &mut Cluster, mode: &str) -> Result<()> {
     killed_in_move(cluster, 2, Step::Preparing, &format!("{mode} ends"))?;
     killed_in_move(cluster, 2, Step::Frozen, &format!("{mode} ends"))?;
     // It may have fetched all the pages that it uses.
-    killed_in_move(cluster, 2, Step::Fetching, &format!("{mode} ends survives"))
+    killed_in_move(cluster, 2, Step::Fetching, &format!("{mode} ends survives"))?;
+    await_lost_jobs(cluster)
 }
 
 pub(crate) fn target_killed(cluster: &mut Cluster, mode: &str) -> Result<()> {
     killed_in_move(cluster, 3, Step::Preparing, &format!("{mode} survives"))?;
     killed_in_move(cluster, 3, Step::Frozen, &format!("{mode} survives"))?;
-    killed_in_move(cluster, 3, Step::Fetching, &format!("{mode} ends"))
+    killed_in_move(cluster, 3, Step::Fetching, &format!("{mode} ends"))?;
+    await_lost_jobs(cluster)
 }
 
 /// A node fails while a server moves from node2 to node3. A slow link prolongs each step.
