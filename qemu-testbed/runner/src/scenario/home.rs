@@ -39,7 +39,6 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-sockets-refused", |cluster| {
         scripts::play(cluster, "home/sockets.py outside refusals netlink rights")
     }),
-    long("home-sockets-drain", sockets_drain),
     long("home-upgrade", upgrade::each_node),
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
@@ -66,25 +65,18 @@ fn objects(cluster: &mut Cluster, ways: &str) -> Result<()> {
     cluster.sh(1, &line).map(|said| println!("{said}"))
 }
 
-/// The sockets of an ordinary job work while its node is off.
-fn sockets_drain(cluster: &mut Cluster) -> Result<()> {
-    let job = cluster.sh(1, &script_on(cluster, 1, "home/sockets.py leave")?)?;
-    cluster.kill(1)?;
-    cluster.sees_up(2, 2)?;
-    cluster.sh(2, &script_on(cluster, 2, &format!("home/sockets.py finish {}", job.trim()))?)?;
-    cluster.start(1)?;
-    cluster.sh(2, "clusterctl uncordon node1").map(drop)
-}
-
-/// node1 is drained and powered off under a worker and a parallel build that were started there.
+/// node1 is drained and powered off under a worker, a parallel build and an ordinary job with
+/// sockets, which were all started there.
 fn drain(cluster: &mut Cluster) -> Result<()> {
     let worker = Worker::start(cluster, "", "")?;
     let build = Build::start(cluster)?;
     let expectation = cluster.sh(2, "clusterctl drain node1 --dry-run")?;
     ensure!(expectation.contains("expected: safe to power off: yes"), "{expectation}");
-    println!("{}", cluster.sh(2, "clusterctl drain node1 2>&1")?);
+    // This starts the ordinary job, and drains the node.
+    let job = cluster.sh(1, &script_on(cluster, 1, "home/sockets.py leave")?)?;
     cluster.kill(1)?;
     cluster.sees_up(2, 2)?;
+    cluster.sh(2, &script_on(cluster, 2, &format!("home/sockets.py finish {}", job.trim()))?)?;
     worker.finish(cluster)?;
     build.finish(cluster)?;
     cluster.start(1)?;
