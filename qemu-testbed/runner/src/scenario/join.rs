@@ -72,11 +72,12 @@ fn moves_through_wireguard(cluster: &Cluster) -> Result<()> {
     counting::finished(cluster, 1, job, FILE)
 }
 
-/// The founder is removed while it is up and joins again, another node is lost for good, and the
-/// cluster shrinks to one node.
+/// After a [`reboot`], the founder is removed while it is up and joins again, another node is lost
+/// for good, and the cluster shrinks to one node.
 pub(crate) fn shrink(cluster: &mut Cluster) -> Result<()> {
     joining::unconfigure(cluster)?;
     joining::form(cluster, false)?;
+    reboot(cluster)?;
     let (job, bound) = (cluster.run(2, SERVER)?, cluster.run(1, "-- sleep 100000")?);
     fails(cluster, 1, "clusterctl node remove node1", REFUSED, "itself")?;
     fails(cluster, 2, "clusterctl node remove node1", REFUSED, "stays cordoned")?;
@@ -104,9 +105,7 @@ pub(crate) fn shrink(cluster: &mut Cluster) -> Result<()> {
 
 /// A node loses power just after it has joined, and misses a change of the list of nodes. It comes
 /// back with its vote.
-pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
-    joining::unconfigure(cluster)?;
-    joining::form(cluster, false)?;
+fn reboot(cluster: &mut Cluster) -> Result<()> {
     cluster.kill(3)?;
     cluster.sees_up(1, 2)?;
     fails(cluster, 1, "holond force-membership --without node3", FAILURE, "has a quorum")?;
@@ -119,9 +118,10 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     cluster.boot(3)?;
     has_change(cluster, 3)?;
     is_healthy(cluster, 3, 3)?;
-    cluster.sh(1, "holond reset")?;
-    cluster.sh(3, CREATE)?;
-    joining::restore(cluster)
+    cluster.sh(1, "systemctl stop holond")?;
+    eventually("node2 and node3 to have a quorum", SOON, || Ok(cluster.sh(3, CREATE).ok()))?;
+    cluster.sh(1, "systemctl start holond")?;
+    (1..=3).try_for_each(|node| is_healthy(cluster, node, 3))
 }
 
 fn fails(cluster: &Cluster, node: usize, line: &str, status: i32, words: &str) -> Result<()> {

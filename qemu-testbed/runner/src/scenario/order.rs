@@ -166,7 +166,6 @@ const ORDER: &[&[Scenario]] = &[
         long("service-postgresql", failover::postgresql).packaged(),
         quick("join-grow", join::grow),
         long("join-shrink", join::shrink),
-        long("join-reboot", join::reboot),
     ],
     &[
         long("checkpoint-file", exported::file).packaged(),
