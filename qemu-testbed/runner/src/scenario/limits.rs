@@ -209,7 +209,7 @@ fn ends_told(cluster: &mut Cluster) -> Result<()> {
     }
     let wrong = String::from_utf8_lossy(&jobs.finish()?.stdout).into_owned();
     ensure!(wrong.is_empty(), "clients ended otherwise than their commands: {wrong}");
-    Ok(())
+    cluster.sees_up(1, cluster.len())
 }
 
 /// The home of two jobs is lost. The client of one reads nothing, which must not keep this node

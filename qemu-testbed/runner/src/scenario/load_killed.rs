@@ -3,15 +3,16 @@
 use anyhow::{ensure, Result};
 
 use crate::support::cluster::Cluster;
+use crate::support::module::{AWAIT_INITS, UNLOAD};
 
 /// The number of kills. Their delays are spread evenly over the duration of one load.
 const KILLS: u32 = 24;
 
 /// Kills `insmod`. No sysctl or thread may remain, and the next load must succeed.
 pub(crate) fn killed(cluster: &mut Cluster) -> Result<()> {
+    cluster.sh(3, &format!("{AWAIT_INITS}; systemctl stop holond && {UNLOAD}"))?;
     let script = format!(
-        "systemctl stop holond && rmmod holon || exit 1
-         file=$(modinfo -n holon) && dmesg -C
+        "file=$(modinfo -n holon) && dmesg -C
          began=$(date +%s%N); insmod $file || exit 1
          part=$((($(date +%s%N) - began) / {KILLS})); rmmod holon
          for at in $(seq {KILLS}); do

@@ -198,7 +198,7 @@ fn old_exports(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "systemctl stop holond")?;
     cluster.sh(1, NFS_MODE)?;
     ensure!(exported()? == "/ / /srv" && mounted()? == "1", "the old state was not recreated");
-    let said = cluster.sh(1, "holond check")?;
+    let said = cluster.sh(1, "holond check /etc/holon/nodes.toml")?;
     ensure!(said.contains("selects holonfs"), "holond check says: {said}");
 
     cluster.sh(1, "systemctl start holond")?;
@@ -230,7 +230,7 @@ fn leave(cluster: &mut Cluster) -> Result<()> {
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 2)?;
     cluster.sh(1, "systemctl stop holond")?;
-    let said = cluster.sh(1, "journalctl -u holond -n 20 -o cat")?;
+    let said = cluster.sh(1, "journalctl --sync; journalctl -u holond -n 20 -o cat")?;
     let alone = format!("still running without holond: job {job} of root");
     ensure!(said.contains(&alone), "the journal says: {said}");
     cluster.sh(1, "systemctl start holond")?;
