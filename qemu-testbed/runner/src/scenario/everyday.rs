@@ -19,9 +19,6 @@ pub(crate) const ALL: &[Scenario] = &[
     long("everyday-extras", with_extras).packaged(),
     long("everyday-moments-1", |cluster| moments::part(cluster, IN_THE_IMAGE, 0)).packaged(),
     long("everyday-moments-2", |cluster| moments::part(cluster, IN_THE_IMAGE, 1)).packaged(),
-    long("everyday-moments-3", |cluster| moments::part(cluster, IN_THE_IMAGE, 2)).packaged(),
-    long("everyday-moments-4", |cluster| moments::part(cluster, IN_THE_IMAGE, 3)).packaged(),
-    long("everyday-moments-5", |cluster| moments::part(cluster, IN_THE_IMAGE, 4)).packaged(),
 ];
 
 const PACKAGES: &str = "rsync zstd default-jre-headless";

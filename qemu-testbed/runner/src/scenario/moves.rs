@@ -121,12 +121,12 @@ fn huge_mib(cluster: &Cluster, node: usize) -> Result<u64> {
 /// Vector, x87 and SSE registers survive moves: the digest equals that of a run at home.
 pub(crate) fn vector(cluster: &mut Cluster) -> Result<()> {
     let rounds = 3000;
-    let stayed = cluster.sh(1, &format!("{PROGRAMS}/vector {rounds}"))?;
     let command = format!("-- sh -c 'exec {PROGRAMS}/vector {rounds} >/home/user/vector.out'");
     let job = cluster.run(1, &command)?;
     let id = cluster.find(1, job, "vector")?;
     cluster.migrate(&id, 3)?;
     cluster.migrate(&id, 2)?;
+    let stayed = cluster.sh(1, &format!("{PROGRAMS}/vector {rounds}"))?;
     cluster.ended(1, job, RUN)?;
     let moved = cluster.sh(1, "cat /home/user/vector.out")?;
     ensure!(moved == stayed, "moved: {moved}\nstayed: {stayed}");

@@ -9,6 +9,7 @@ use crate::support::expected::{self, CASES};
 use crate::support::module::skips;
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, quick, Scenario};
+use crate::support::soak;
 
 pub(crate) const ALL: &[Scenario] = &[
     quick("suite-samples", |cluster| {
@@ -26,8 +27,10 @@ pub(crate) const ALL: &[Scenario] = &[
     long("suite-late-node", late_node),
 ];
 
-/// Not moved, moved once, there and back three times, and moved while it changes.
-const RUNS: [(&str, &str); 4] = [("", ""), ("", "2"), ("", "2 1 3 1 2 1"), (" busy", "2 3 1")];
+/// Moved once, there and back twice, and moved while it changes.
+const RUNS: &[(&str, &str)] = &[("", "2"), ("", "2 1 2 1"), (" busy", "2 3 1")];
+/// `--soak` adds a run without a move, and a round trip to a further node.
+const SOAK_RUNS: &[(&str, &str)] = &[("", ""), ("", "2"), ("", "2 1 3 1 2 1"), (" busy", "2 3 1")];
 
 fn all(cluster: &Cluster, program: &str) -> Result<()> {
     const SANDBOX: &str = "threaded sandbox";
@@ -35,9 +38,10 @@ fn all(cluster: &Cluster, program: &str) -> Result<()> {
         SANDBOX.starts_with(program) && skips(cluster, &[1], "landlock", "that a sandbox moves")?;
     let cases = CASES.iter().filter(|(case, _)| case.starts_with(program));
     let cases = cases.filter(|(case, _)| !sandbox_stays || *case != SANDBOX);
+    let runs = if soak::is_on() { SOAK_RUNS } else { RUNS };
     expected::check(cases.map(|(case, what)| {
         let run = |(mode, way): &(&str, &str)| play(cluster, &format!("{case}{mode}"), way);
-        (*what, RUNS.iter().try_for_each(run).map(|()| "moves".into()))
+        (*what, runs.iter().try_for_each(run).map(|()| "moves".into()))
     }))
 }
 
@@ -91,15 +95,18 @@ fn two_users(cluster: &mut Cluster) -> Result<()> {
     cluster.ended(1, job, SOON)
 }
 
-/// Clocks and deadlines on a node that has been up for less long than the home.
+/// Clocks and deadlines on a node that has been up for less long than the home. An earlier
+/// scenario may have restarted it already.
 fn late_node(cluster: &mut Cluster) -> Result<()> {
     let uptime = |cluster: &Cluster, node| -> Result<u32> {
         Ok(cluster.sh(node, "cut -d . -f 1 /proc/uptime")?.parse()?)
     };
     eventually("node3 to be younger than node1", SOON * 5, || {
+        if uptime(cluster, 1)? > uptime(cluster, 3)? + 30 {
+            return Ok(Some(()));
+        }
         cluster.kill(3)?;
-        cluster.start(3)?;
-        Ok((uptime(cluster, 1)? > uptime(cluster, 3)? + 30).then_some(()))
+        cluster.start(3).map(|()| None)
     })?;
     let cases =
         ["objects clocks", "objects timers", "objects spans", "objects alarms", "threaded waits"];

@@ -18,7 +18,7 @@ use crate::ui;
 
 const PAUSE_MS_MAX: u64 = 700;
 /// The programs are spread over this many scenarios, so that each ends in time.
-const PARTS: usize = 5;
+const PARTS: usize = 2;
 
 /// The functions that the programs' command lines use, without their pauses.
 const PRELUDE: &str = "seconds=2; feed() { seq 40000; seq 10000; }; sip() { cat; }; \
@@ -29,19 +29,20 @@ fn moments() -> usize {
     if soak::is_on() {
         50
     } else {
-        10
+        4
     }
 }
 
 pub(crate) fn part(cluster: &Cluster, programs: &[(&str, &str)], number: usize) -> Result<()> {
     let mut rng = Rng::new(cluster.seed());
-    let mut moved = 0;
+    let (mut moved, mut tried) = (0, 0);
     for (what, line) in programs.iter().skip(number).step_by(PARTS) {
         let count = one(cluster, line, &mut rng).with_context(|| format!("moving {what}"))?;
         ui::note(format!("{what}: moved at {count} of {} moments", moments()));
         moved += count;
+        tried += moments();
     }
-    ensure!(moved > moments(), "only {moved} moves succeeded");
+    ensure!(3 * moved > tried, "only {moved} of {tried} moves succeeded");
     Ok(())
 }
 

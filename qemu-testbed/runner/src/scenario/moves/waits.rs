@@ -37,6 +37,7 @@ pub(crate) fn calls(cluster: &mut Cluster) -> Result<()> {
     // One command makes all moves. With checks in between, a call could end before its move.
     let moves = begun.iter().map(|(_, _, id)| format!("clusterctl migrate {id} --to node2"));
     cluster.sh(1, &moves.collect::<Vec<_>>().join(" && "))?;
+    read_on_a_pipe(cluster)?;
     for (kind, job, _) in begun {
         cluster.ended(1, job, SOON)?;
         let said = cluster.sh(1, &format!("cat {}", output(kind)))?;
@@ -46,7 +47,7 @@ pub(crate) fn calls(cluster: &mut Cluster) -> Result<()> {
             "{kind} ended after {took:.2} s: {said}"
         );
     }
-    read_on_a_pipe(cluster)
+    Ok(())
 }
 
 /// The elapsed time in the shell's output, if the program has succeeded.
