@@ -46,11 +46,10 @@ pub(crate) const ALL: &[Scenario] = &[
     long("balance-pool-libraries", pools::libraries).packaged(),
     long("balance-cost", cost::run).packaged(),
     long("balance-requests", requests::run).packaged(),
-    long("balance-waiter-killed", pools::node_killed).packaged(),
+    long("balance-node-killed", node_killed).packaged(),
     quick("balance-spread", spread),
     long("balance-holds", holds),
     long("balance-memory", memory),
-    long("balance-node-killed", node_killed),
 ];
 
 /// Four tasks under `xargs` on a node with two CPUs. Each computes until `go` or `goN` exists.
@@ -170,27 +169,40 @@ fn thrashing_program(cluster: &Cluster, mb: u64) -> Result<()> {
     job.finish().map(drop)
 }
 
-/// The failure of a node ends the tasks that ran on it, and no others.
+/// The failure of a node ends the tasks that ran on it, and no others. In a second job, a post that
+/// goes to a waiter on that node still reaches a living one.
 fn node_killed(cluster: &mut Cluster) -> Result<()> {
+    // The tasks sleep once `rest` exists, because the second job has a time limit.
+    const RESTING: &str = "echo ready; seq 4 | xargs -P 4 -n 1 dash -c \
+        'until [ -e rest ]; do i=0; while [ $i -lt 9999 ]; do i=$((i+1)); done; done; \
+        until [ -e go ]; do sleep 1; done; echo task $0' | sort; echo ok";
     forget_failures(cluster)?;
-    let job = Resting::start_with(cluster, "--balance", BATCH)?;
+    let job = Resting::start_with(cluster, "--balance", RESTING)?;
     guests(cluster, &job)?;
     cluster.sh(1, "clusterctl balance pause")?;
-    let all = eventually("the moves to finish", SOON, || {
+    let mut all = eventually("the moves to finish", SOON, || {
         let moving = "clusterctl balance -o json | jq '[.items[].decisions[].moves] | any'";
         let is_settled = cluster.sh(1, moving)? == "false";
         let is_whole = |all: &Vec<Process>| all.iter().all(|it| it.remote_bytes == 0);
         Ok(Some(four_tasks(cluster, &job)?).filter(|all| is_settled && is_whole(all)))
     })?;
-    let victim = if all.iter().any(|it| it.node == "node2") { 2 } else { 3 };
-    let survivors = all.iter().filter(|it| it.node != format!("node{victim}"));
+    // The first waiter goes to node3, so that needs a task even if the balancer chose only node2.
+    let last = all.iter_mut().max_by_key(|it| it.node.clone()).context("there is no task")?;
+    if last.node != "node3" {
+        cluster.migrate(&last.id, 3)?;
+        last.node = "node3".into();
+    }
+    let survivors = all.iter().filter(|it| it.node != "node3");
     let lines: BTreeSet<_> = survivors.map(|it| format!("task {}", number_of(it))).collect();
-    // The job borrows the cluster, so the node is switched off through another connection.
-    cluster.instance_again()?.kill(victim)?;
+    job.says(":>rest", "ready")?;
+    let waiters = pools::start_cases(cluster, "lost-node", "waiting")?;
+    // The jobs borrow the cluster, so the node is switched off through another connection.
+    cluster.instance_again()?.kill(3)?;
+    waiters.finish().context("the post for a lost waiter")?;
     let said = job.finish()?;
     let printed = said.lines().filter(|line| line.starts_with("task")).map(String::from);
     ensure!(printed.collect::<BTreeSet<_>>() == lines, "expected {lines:?}, but it said {said}");
-    cluster.start(victim)?;
+    cluster.start(3)?;
     cluster.sh(1, "clusterctl balance resume")?;
     forget_failures(cluster)
 }

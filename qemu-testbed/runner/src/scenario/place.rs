@@ -17,13 +17,10 @@ pub(crate) const ALL: &[Scenario] = &[
     long("place-lto", lto),
     long("place-cargo", cargo),
     long("place-ninja", ninja),
-    long("place-gcc-pipe-killed", gcc_pipe_killed),
-    long("place-ninja-killed", ninja_killed),
 ];
 
 /// The time limit for a build under emulation.
 const BUILD: Duration = Duration::from_secs(600);
-const DIR: &str = "/home/user/compilers";
 const SOURCES: &str = "echo 'int f(int x) { return 3 * x; }' >a.c; \
     echo 'int f(int); int main(int n, char **v) { return f(n) - 3; }' >b.c";
 /// Each compiler runs under `sh -c`, with one pipe as its standard output and error.
@@ -33,48 +30,88 @@ const NINJA: &str = "printf '%s\\n' 'rule cc' ' command = clang-19 -O1 -c $in -o
 /// A compiler that includes the named pipe `gate` waits until that is opened for writing.
 const GATED: &str = "echo '#include \"gate\"' | tee -a a.c >>b.c; :>gate";
 
-/// Runs a command in the project's directory, outside any job.
-fn sh(cluster: &Cluster, line: &str) -> Result<String> {
-    let output =
-        cluster.capture_within(1, &as_user(&format!("cd {DIR} && {{ {line}; }}")), BUILD)?;
-    ensure!(output.status.success(), "`{line}`: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+/// A directory with sources on node1, and the command that builds its file `result`.
+struct Project {
+    dir: &'static str,
+    build: &'static str,
 }
 
-/// Creates a project and builds its file `result` without Holon. Keeps that as `wanted`, and
-/// removes everything else that the build has made.
-fn build_locally(cluster: &Cluster, sources: &str, build: &str) -> Result<()> {
-    cluster.sh(1, &as_user(&format!("rm -rf {DIR}; mkdir {DIR}")))?;
-    sh(cluster, sources)?;
-    sh(cluster, &format!("{build} && mv result wanted && rm -rf *.o target")).map(drop)
-}
+impl Project {
+    /// Runs a command in the directory, outside any job.
+    fn sh(&self, cluster: &Cluster, line: &str) -> Result<String> {
+        let there = as_user(&format!("cd {} && {{ {line}; }}", self.dir));
+        let output = cluster.capture_within(1, &there, BUILD)?;
+        ensure!(output.status.success(), "`{line}`: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    }
 
-fn start(cluster: &Cluster, options: &str, build: &str) -> Result<u32> {
-    let script = format!("{FILL_HOME}; {{ {build}; }} >log 2>&1; echo $? >status; :>go; wait");
-    cluster.run(1, &format!("{options} --cwd {DIR} -- sh -c {}", quote(&script)))
-}
+    /// Creates the sources and builds them without Holon. Keeps the result as `wanted`, and removes
+    /// everything else that the build has made.
+    fn create(&self, cluster: &Cluster, sources: &str) -> Result<()> {
+        let Self { dir, build } = self;
+        cluster.sh(1, &as_user(&format!("rm -rf {dir}; mkdir {dir}")))?;
+        self.sh(cluster, sources)?;
+        self.sh(cluster, &format!("{build} && mv result wanted && rm -rf *.o target")).map(drop)
+    }
 
-fn finish(cluster: &Cluster, job: u32) -> Result<()> {
-    cluster.ended(1, job, BUILD)?;
-    let status = sh(cluster, "cat status log")?;
-    ensure!(status.lines().next() == Some("0"), "the build failed: {status}");
-    sh(cluster, "cmp result wanted >&2 && rm -r $PWD").map(drop)
+    fn remove(&self, cluster: &Cluster) -> Result<()> {
+        self.sh(cluster, "rm -r $PWD").map(drop)
+    }
+
+    fn start(&self, cluster: &Cluster, options: &str) -> Result<u32> {
+        let Self { dir, build } = self;
+        let script = format!("{FILL_HOME}; {{ {build}; }} >log 2>&1; echo $? >status; :>go; wait");
+        cluster.run(1, &format!("{options} --cwd {dir} -- sh -c {}", quote(&script)))
+    }
+
+    /// Checks a build, and removes what would affect the next one.
+    fn finish(&self, cluster: &Cluster, job: u32) -> Result<()> {
+        cluster.ended(1, job, BUILD)?;
+        let status = self.sh(cluster, "cat status log")?;
+        ensure!(status.lines().next() == Some("0"), "the build failed: {status}");
+        self.sh(cluster, "cmp result wanted >&2 && rm -f result *.o full* go status").map(drop)
+    }
+
+    /// Builds on a full home, and checks the result and the number of programs that have left.
+    fn spreads(&self, cluster: &Cluster, options: &str, wanted: usize) -> Result<()> {
+        let job = self.start(cluster, options)?;
+        self.finish(cluster, job)?;
+        let (placed, returned) =
+            (count(cluster, job, "placed")?, count(cluster, job, "needs-home")?);
+        ensure!(placed == wanted, "{placed} programs were placed instead of {wanted}");
+        ensure!(returned == 0, "{returned} programs had to return home");
+        Ok(())
+    }
+
+    /// Starts a build of gated sources, and returns its job and the nodes of its two compilers.
+    fn start_gated(&self, cluster: &Cluster, compiler: &str) -> Result<(u32, Vec<String>)> {
+        self.sh(cluster, "rm gate; mkfifo gate")?;
+        let job = self.start(cluster, "")?;
+        let nodes = eventually("two compilers", SOON * 3, || {
+            let mut all = cluster.processes(1)?;
+            all.retain(|it| {
+                let program = it.command.split(' ').next().unwrap_or_default();
+                it.job == job && program.ends_with(compiler)
+            });
+            Ok((all.len() == 2).then(|| all.into_iter().map(|it| it.node).collect()))
+        })?;
+        Ok((job, nodes))
+    }
+
+    /// Replaces the named pipe by an empty file, and releases those who wait in its `open`.
+    fn open_gate(&self, cluster: &Cluster, job: u32) -> Result<()> {
+        self.sh(cluster, "ln gate pipe && :>empty && mv empty gate")?;
+        eventually("the end of the build", BUILD, || {
+            Ok(self.sh(cluster, ": <>pipe; test -e status").ok())
+        })?;
+        self.finish(cluster, job)
+    }
 }
 
 fn count(cluster: &Cluster, job: u32, kind: &str) -> Result<usize> {
     let (prefix, events) = (format!("{job}."), cluster.events(1)?);
     let processes = events.into_iter().filter(|it| it.kind == kind).filter_map(|it| it.process);
     Ok(processes.filter(|id| id.starts_with(&prefix)).count())
-}
-
-/// Builds on a full home, and checks the result and the number of programs that have left.
-fn spreads(cluster: &Cluster, options: &str, build: &str, wanted: usize) -> Result<()> {
-    let job = start(cluster, options, build)?;
-    finish(cluster, job)?;
-    let (placed, returned) = (count(cluster, job, "placed")?, count(cluster, job, "needs-home")?);
-    ensure!(placed == wanted, "{placed} programs were placed instead of {wanted}");
-    ensure!(returned == 0, "{returned} programs had to return home");
-    Ok(())
 }
 
 /// Compilers that find a free CPU involve no other node. On a full home, `cc1` leaves and the
@@ -100,12 +137,13 @@ fn by_need(cluster: &mut Cluster) -> Result<()> {
 fn lto(cluster: &mut Cluster) -> Result<()> {
     // The assembler runs four times, and would be placed if emulation made it slow enough.
     let build = "gcc -flto=2 -flto-partition=1to1 -frandom-seed=1 a.c b.c -o result";
-    build_locally(cluster, SOURCES, build)?;
-    let job = start(cluster, "", build)?;
-    finish(cluster, job)?;
+    let project = Project { dir: "/home/user/lto", build };
+    project.create(cluster, SOURCES)?;
+    let job = project.start(cluster, "")?;
+    project.finish(cluster, job)?;
     let placed = count(cluster, job, "placed")?;
     ensure!((4..=5).contains(&placed), "{placed} programs were placed instead of 4 or 5");
-    Ok(())
+    project.remove(cluster)
 }
 
 /// Two libraries, of which one uses the other's metadata, leave in a balanced job and stay away.
@@ -117,67 +155,41 @@ fn cargo(cluster: &mut Cluster) -> Result<()> {
         >Cargo.toml; echo 'pub fn f(x: u8) -> u8 { x / 3 }' >b/src/lib.rs; \
         echo 'pub fn g() -> u8 { b::f(7) }' >src/lib.rs";
     let build = "cargo build -q --offline --release -j2 && cat target/release/deps/*.rlib >result";
-    build_locally(cluster, sources, build)?;
-    spreads(cluster, "--balance", build, 2)
+    let project = Project { dir: "/home/user/crates", build };
+    project.create(cluster, sources)?;
+    project.spreads(cluster, "--balance", 2)?;
+    project.remove(cluster)
 }
 
-fn install_clang(cluster: &Cluster) -> Result<()> {
-    unpack(cluster, "clang-19 ninja-build")
-}
-
-/// Both compilations leave. The query and the link stay.
+/// Both compilations leave. The query and the link stay. A second build loses a node.
 fn ninja(cluster: &mut Cluster) -> Result<()> {
-    let build = "clang-19 --version && ninja -j2";
-    install_clang(cluster)?;
-    build_locally(cluster, &format!("{SOURCES}; {NINJA}"), build)?;
-    spreads(cluster, "", build, 2)
+    unpack(cluster, "clang-19 ninja-build")?;
+    let project = Project { dir: "/home/user/ninja", build: "clang-19 --version && ninja -j2" };
+    project.create(cluster, &format!("{SOURCES}; {NINJA}; {GATED}"))?;
+    project.spreads(cluster, "", 2)?;
+    node_killed(cluster, &Project { build: "ninja -j2", ..project })
 }
 
-/// Starts a build of gated sources, and returns its job and the nodes of its two compilers.
-fn start_gated(cluster: &Cluster, build: &str, compiler: &str) -> Result<(u32, Vec<String>)> {
-    sh(cluster, "rm gate; mkfifo gate")?;
-    let job = start(cluster, "", build)?;
-    let nodes = eventually("two compilers", SOON * 3, || {
-        let mut all = cluster.processes(1)?;
-        all.retain(|it| {
-            let program = it.command.split(' ').next().unwrap_or_default();
-            it.job == job && program.ends_with(compiler)
-        });
-        Ok((all.len() == 2).then(|| all.into_iter().map(|it| it.node).collect()))
-    })?;
-    Ok((job, nodes))
-}
-
-/// Puts an empty file in the place of the named pipe, and releases those who wait in its `open`.
-fn open_gate(cluster: &Cluster, job: u32) -> Result<()> {
-    sh(cluster, "ln gate pipe && :>empty && mv empty gate")?;
-    eventually("the end of the build", BUILD, || Ok(sh(cluster, ": <>pipe; test -e status").ok()))?;
-    finish(cluster, job)
-}
-
-/// Neither end of the pipe leaves a full home, so the loss of a node cannot affect the build.
-fn gcc_pipe_killed(cluster: &mut Cluster) -> Result<()> {
+/// A clang that is lost with its node runs again. Neither end of the pipe of `gcc -pipe` leaves a
+/// full home, so the loss cannot affect that build.
+fn node_killed(cluster: &mut Cluster, ninja: &Project) -> Result<()> {
     let build = "make -j2 CFLAGS=-pipe a.o b.o && cat a.o b.o >result";
-    build_locally(cluster, &format!("{SOURCES}; {GATED}"), build)?;
-    let (job, nodes) = start_gated(cluster, build, "/cc1")?;
-    ensure!(nodes == ["node1"; 2], "the compilers run on {nodes:?}");
-    cluster.kill(2)?;
-    open_gate(cluster, job)?;
-    ensure!(count(cluster, job, "placed")? == 0, "a program of the pipeline was placed");
-    cluster.start(2)
-}
-
-/// A clang that is lost with its node runs again.
-fn ninja_killed(cluster: &mut Cluster) -> Result<()> {
-    install_clang(cluster)?;
-    build_locally(cluster, &format!("{SOURCES}; {NINJA}; {GATED}"), "ninja -j2")?;
-    let (job, _) = start_gated(cluster, "ninja -j2", "clang-19")?;
+    let piped = Project { dir: "/home/user/gcc-pipe", build };
+    piped.create(cluster, &format!("{SOURCES}; {GATED}"))?;
+    let (piped_job, nodes) = piped.start_gated(cluster, "/cc1")?;
+    ensure!(nodes == ["node1"; 2], "the compilers of the pipeline run on {nodes:?}");
+    let (job, _) = ninja.start_gated(cluster, "clang-19")?;
     let victim: usize = eventually("a compiler on another node", SOON, || {
         let away = cluster.processes(1)?.into_iter().find(|it| it.job == job && it.node != "node1");
         Ok(away.and_then(|it| it.node.trim_start_matches("node").parse().ok()))
     })?;
+
     cluster.kill(victim)?;
-    open_gate(cluster, job)?;
+    piped.open_gate(cluster, piped_job)?;
+    ensure!(count(cluster, piped_job, "placed")? == 0, "a program of the pipeline was placed");
+    ninja.open_gate(cluster, job)?;
     ensure!(count(cluster, job, "placed-again")? > 0, "no lost compiler ran again");
+    piped.remove(cluster)?;
+    ninja.remove(cluster)?;
     cluster.start(victim)
 }

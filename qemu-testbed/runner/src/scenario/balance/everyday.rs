@@ -28,7 +28,8 @@ pub(crate) fn all(cluster: &mut Cluster) -> Result<()> {
 /// Returns whether the program was still on node2 when it paused.
 fn one(cluster: &Cluster, line: &str) -> Result<bool> {
     let script = format!("seconds=2; {PRELUDE}; {line} | cksum; cat bad; echo ok");
-    let at_home = Resting::start(cluster, &script)?.finish()?;
+    // The reference does not pause, and runs on node1 while the other job works elsewhere.
+    let reference = Resting::start(cluster, &format!("echo ready; :>go; {script}"))?;
     let script = format!("echo ready; until [ -e begin ]; do sleep 0.5; done; {script}");
     let job = Resting::start(cluster, &script)?;
     job.travel("2")?;
@@ -36,6 +37,8 @@ fn one(cluster: &Cluster, line: &str) -> Result<bool> {
     let has_stayed = not_on(cluster, job.job, line, 2)?.is_empty();
     try_move(cluster, job.job, 3)?;
     let balanced = job.finish()?;
+    let said = reference.finish()?;
+    let at_home = said.strip_prefix("ready\n").unwrap_or(&said);
     ensure!(balanced == at_home, "it says {balanced}, and at home {at_home}");
     Ok(has_stayed)
 }

@@ -12,12 +12,12 @@ pub(crate) const ALL: &[Scenario] = &[
         .packaged(),
     long("balance-waits", |cluster| play(cluster, "signals/compare.py waits.py")).packaged(),
     long("balance-returns", |cluster| play(cluster, "balance/guard.py --all")).packaged(),
-    long("balance-intercepted", |cluster| play(cluster, "balance/intercepted.py")),
-    long("balance-probe-ends", probe_ends),
+    long("balance-intercepted", intercepted),
 ];
 
 /// A node stops intercepting calls when a job that lives on has left, and resumes on its return.
-fn probe_ends(cluster: &mut Cluster) -> Result<()> {
+/// That takes node3 a minute, in which the cases of `intercepted.py` run on the other two.
+fn intercepted(cluster: &mut Cluster) -> Result<()> {
     const WAIT: &str = "until grep -q 0 /proc/sys/holon/syscall_probe; do sleep 2; done";
     let job = cluster.run(1, "--no-balance -- sleep 100000")?;
     let id = cluster.find(1, job, "sleep")?;
@@ -27,8 +27,9 @@ fn probe_ends(cluster: &mut Cluster) -> Result<()> {
         cluster.migrate(&id, 1)
     };
     visit()?;
+    let cases = play(cluster, "balance/intercepted.py");
     cluster.sh(3, &format!("timeout {} sh -c '{WAIT}'", 3 * SOON.as_secs()))?;
     visit()?;
     cluster.sh(1, &format!("clusterctl job kill {job}"))?;
-    cluster.ended(1, job, SOON)
+    cases.and(cluster.ended(1, job, SOON))
 }

@@ -12,7 +12,6 @@ use crate::support::scenario::{long, Scenario};
 pub(crate) const ALL: &[Scenario] = &[
     long("balance-cpu-counts", cpu_counts).packaged(),
     long("balance-login-batch", batch).packaged(),
-    long("balance-login-streams", |cluster| play(cluster, "streams")).packaged(),
     long("balance-login-terminal", |cluster| play(cluster, "terminal")).packaged(),
     long("balance-login-disconnect", |cluster| play(cluster, "disconnect")).packaged(),
     long("balance-login-shared", shared).packaged(),
@@ -28,7 +27,7 @@ fn cpu_counts(cluster: &mut Cluster) -> Result<()> {
 
 fn batch(cluster: &mut Cluster) -> Result<()> {
     forget_failures(cluster)?;
-    play(cluster, "batch")
+    play(cluster, "batch streams")
 }
 
 fn shared(cluster: &mut Cluster) -> Result<()> {

@@ -10,7 +10,11 @@ use crate::support::resting::Resting;
 use crate::support::{counters, scripts};
 
 /// Starts cases of `semaphores.c`, and waits until it prints `word`.
-fn start_cases<'a>(cluster: &'a Cluster, cases: &str, word: &str) -> Result<Resting<'a>> {
+pub(super) fn start_cases<'a>(
+    cluster: &'a Cluster,
+    cases: &str,
+    word: &str,
+) -> Result<Resting<'a>> {
     let script = format!("mkfifo id; echo ready; exec {PROGRAMS}/semaphores $(cat id) {cases}");
     let job = Resting::start(cluster, &script)?;
     job.says(&format!("echo {} >id", job.job), word).with_context(|| diagnostics(cluster))?;
@@ -34,15 +38,6 @@ pub(super) fn semaphores(cluster: &mut Cluster) -> Result<()> {
 pub(super) fn shared_memory(cluster: &mut Cluster) -> Result<()> {
     start_cases(cluster, "reader late-writer brief-reader futex-reader", "ok")?;
     start_cases(cluster, "answered resumed", "ok").map(drop)
-}
-
-/// A post that goes to a waiter on a dead node still reaches a living one.
-pub(super) fn node_killed(cluster: &mut Cluster) -> Result<()> {
-    let job = start_cases(cluster, "lost-node", "waiting")?;
-    cluster.instance_again()?.kill(3)?;
-    let finished = job.finish();
-    cluster.start(3)?;
-    finished.and(forget_failures(cluster))
 }
 
 pub(super) fn multiprocessing(cluster: &mut Cluster) -> Result<()> {
