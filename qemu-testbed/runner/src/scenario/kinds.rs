@@ -39,7 +39,7 @@ const KINDS: &[&[&str]] = &[
     &["balance-"],
     &["drain", "reboot", "suspend"],
     &["upgrade-"],
-    &["build", "place-", "node-killed", "pipe-node-killed", "busy-node-is-heard"],
+    &["build", "place-", "node-killed", "busy-node-is-heard"],
     COMPARISONS,
     SOAKS,
 ];

@@ -38,7 +38,6 @@ mod memory;
 mod moves;
 mod node_killed;
 pub(crate) mod order;
-mod pipe_node_killed;
 mod place;
 mod places;
 mod pressure;

@@ -2,12 +2,14 @@
 
 use anyhow::{ensure, Context, Result};
 
+use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::support::counting::{self, finished};
 
 /// The surrogate of a lost body exits with status 245, a job with `--restart exec` runs again, and
-/// other jobs are unaffected.
+/// other jobs are unaffected. A placed program runs again unless it has written to a pipe.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
+    let placed = start_placed(cluster)?;
     let script = format!(
         "{PROGRAMS}/counter /home/user/body.out 100000 300000; echo $? >/home/user/body.status"
     );
@@ -24,6 +26,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     cluster.kill(3)?;
     cluster.sees_up(1, 2)?;
     cluster.sees_up(2, 2)?;
+    check_placed(cluster, placed)?;
     cluster.ended(1, job, SOON)?;
     let status = cluster.sh(1, "cat /home/user/body.status")?;
     ensure!(status == "245", "the shell's wait saw status {status}, not 245");
@@ -36,4 +39,33 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     finished(cluster, 1, bystander, "/home/user/other.out")?;
     finished(cluster, node, again, "/home/user/again.out")?;
     cluster.start(3)
+}
+
+fn in_piped(cluster: &Cluster, line: &str) -> Result<String> {
+    cluster.sh(1, &format!("cd /home/user/piped && {line}"))
+}
+
+/// Spreads six listed programs that have written to a pipe, and six that have only written to their
+/// standard error.
+fn start_placed(cluster: &Cluster) -> Result<u32> {
+    let wait = "until [ -e go ]; do sleep 2; done";
+    let script = format!(
+        "mkdir piped; cd piped; cp /bin/dash cc1; for fd in 1 2; do for n in 1 2 3 4 5 6; do \
+         (./cc1 -c \"echo $n >&$fd; {wait}\" 2>>said.$fd; echo $? >>ends.$fd) | cat >>said.$fd & \
+         until grep -qsx $n said.$fd; do sleep 0.2; done; done; done; touch ready; wait"
+    );
+    let job = cluster.run(1, &format!("-- sh -c {}", quote(&script)))?;
+    eventually("all to have spoken", SOON * 3, || Ok(in_piped(cluster, "test -e ready").ok()))?;
+    Ok(job)
+}
+
+/// Those that have written to a pipe fail with their node, and the others run again.
+fn check_placed(cluster: &Cluster, job: u32) -> Result<()> {
+    in_piped(cluster, "touch go")?;
+    cluster.ended(1, job, SOON)?;
+    let piped = in_piped(cluster, "echo $(sort said.1), $(sort -u ends.1)")?;
+    ensure!(piped == "1 2 3 4 5 6, 0 245", "through pipes, and their ends: {piped}");
+    let warned = in_piped(cluster, "test $(wc -l <said.2) -gt 6 && sort -u ends.2 && rm -r $PWD")?;
+    ensure!(warned == "0", "those that warned ended with {warned}");
+    Ok(())
 }

@@ -7,11 +7,11 @@ use super::{
     address, attacker, bad_input, balance, build, busy_node, compare, drain, everyday, exported,
     failed_return, failover, far_memory, fence, files, guide, hand_off, held, home, impostor,
     install, job, join, kill_mid_move, laptop, lend, lend_home, limits, load_killed, memory, moves,
-    node_killed, pipe_node_killed, place, places, pressure, reboot, refused, remote_files, rights,
-    runtime, same, saving, service, service_commands, service_faults, service_network,
-    service_nodes, service_updates, siting, soak, sockets, source_killed, speed, store, stored,
-    suite, swap, tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state,
-    vfork_refused, via, volume, wireguard,
+    node_killed, place, places, pressure, reboot, refused, remote_files, rights, runtime, same,
+    saving, service, service_commands, service_faults, service_network, service_nodes,
+    service_updates, siting, soak, sockets, source_killed, speed, store, stored, suite, swap,
+    tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state, vfork_refused, via,
+    volume, wireguard,
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -206,7 +206,6 @@ const ORDER: &[&[Scenario]] = &[
         long("upgrade-results", upgrade::results::run).prepared_by(upgrade::build_release),
         long("upgrade-without-log", upgrade::without_log).prepared_by(upgrade::build_release),
         long("node-killed", node_killed::run),
-        long("pipe-node-killed", pipe_node_killed::run),
         quick("build-node-killed", build::node_killed),
     ],
 ];
