@@ -41,14 +41,14 @@ pub(crate) fn skips(cluster: &Cluster, nodes: &[usize], word: &str, check: &str)
 
 /// Unloads a node's module, loads one with the command `load`, and waits until all nodes are up.
 pub(crate) fn reload(cluster: &Cluster, node: usize, load: &str) -> Result<()> {
-    cluster.sh(node, &reload_command(load))?;
+    cluster.sh(node, &format!("{AWAIT_INITS}; {}", reload_command(UNLOAD, load)))?;
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
 }
 
 /// The daemon is started even after a failure, so that the node can be cleaned up and inspected.
-fn reload_command(load: &str) -> String {
+fn reload_command(unload: &str, load: &str) -> String {
     format!(
-        "systemctl stop holond && rmmod holon && {load}; status=$?; \
+        "systemctl stop holond && {unload} && {load}; status=$?; \
          systemctl start holond && exit $status"
     )
 }
@@ -64,8 +64,8 @@ mod tests {
         for (rmmod, load, is_ok) in [(":", ":", true), ("false", ":", false), (":", "false", false)]
         {
             let mocks = format!("systemctl() {{ echo $1; }}; rmmod() {{ {rmmod}; }}; ");
-            let output =
-                Command::new("sh").arg("-c").arg(mocks + &reload_command(load)).output()?;
+            let line = mocks + &reload_command("rmmod holon", load);
+            let output = Command::new("sh").arg("-c").arg(line).output()?;
             assert_eq!(output.stdout, b"stop\nstart\n");
             assert_eq!(output.status.success(), is_ok);
         }
