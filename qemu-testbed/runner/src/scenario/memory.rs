@@ -7,8 +7,8 @@ pub(super) mod refused;
 use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
-use crate::support::counters;
 use crate::support::swap::{lend_much, lend_on, recall, Swapped, ALL_MB};
+use crate::support::{counters, soak};
 
 const SWAP: &str = "/proc/sys/holon/swap";
 /// Pages that are changed at random once the memory is full.
@@ -91,7 +91,7 @@ pub(crate) fn nowhere(cluster: &mut Cluster) -> Result<()> {
 /// The bystanders allocate all the time, so that one of them is in the OOM notifier while the job
 /// exits. Their score makes them the next victims, instead of a service of the node.
 pub(crate) fn only_victim(cluster: &mut Cluster) -> Result<()> {
-    const ROUNDS: u64 = 3;
+    let rounds: u64 = if soak::is_on() { 3 } else { 1 };
     lend_on(cluster, &[2])?;
     let mb = total_mb(cluster)? / 2;
     let script = as_user(&format!(
@@ -103,7 +103,7 @@ pub(crate) fn only_victim(cluster: &mut Cluster) -> Result<()> {
          echo $?; rm $running; wait"
     ));
     let kills: u64 = cluster.sh(1, KILLS)?.parse()?;
-    for round in 1..=ROUNDS {
+    for round in 1..=rounds {
         let waits = counters::read(cluster, 1, "swap/last_calls")?;
         let status = cluster.sh(1, &script)?;
         let victims = cluster.sh(1, "dmesg | grep 'Killed process' | tail -n 4")?;

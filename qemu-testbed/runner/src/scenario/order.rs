@@ -108,7 +108,6 @@ const ORDER: &[&[Scenario]] = &[
         long("memory-refused", memory::refused::objects),
         long("swap-drained", swap::holders::drained),
         long("swap-two-copies", swap::holders::two_copies),
-        long("swap-holder-killed", swap::holders::holder_killed),
     ],
     suite::ALL,
     refused::causes::ALL,

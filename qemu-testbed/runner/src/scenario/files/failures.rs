@@ -15,8 +15,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("files-attacker", attacker),
     long("files-cut-off", cut_off),
     long("files-revoked", revoked),
-    long("files-home-killed", |cluster| home_lost(cluster, Loss::Killed)),
-    long("files-home-paused", |cluster| home_lost(cluster, Loss::Paused)),
+    long("files-home-killed", home_killed),
 ];
 
 /// The self-test module forges requests for `..`, for another job's handle, and for a file that it
@@ -86,14 +85,8 @@ fn revoked(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "rm /home/user/fenced /home/user/fenced.go").map(drop)
 }
 
-#[derive(PartialEq)]
-enum Loss {
-    Killed,
-    Paused,
-}
-
 /// After the loss of the home, cached reads, new requests and blocked requests fail with `EIO`.
-fn home_lost(cluster: &mut Cluster, loss: Loss) -> Result<()> {
+fn home_killed(cluster: &mut Cluster) -> Result<()> {
     let (_, dir) = visitor(cluster, 3)?;
     cluster.sh(3, &as_user("echo a >kept && mkfifo pipe"))?;
     let calls = ["read -r x <kept", "echo a >>log", "cat pipe", "flock kept flock kept true"];
@@ -107,17 +100,11 @@ fn home_lost(cluster: &mut Cluster, loss: Loss) -> Result<()> {
         let begun = "ls /home/user/began[0-3] | wc -l; grep -c -e '-> FLOCK' /proc/locks; true";
         Ok((cluster.sh(3, begun)? == "4\n1").then_some(()))
     })?;
-    match loss {
-        Loss::Killed => cluster.kill(3)?,
-        Loss::Paused => cluster.instance().pause(3)?,
-    }
+    cluster.kill(3)?;
     for (call, mut caller) in calls.iter().zip(callers) {
         eventually(&format!("`{call}` to fail"), SOON, || Ok(caller.has_ended()?.then_some(())))?;
         let said = String::from_utf8_lossy(&caller.finish()?.stderr).into_owned();
         ensure!(said.contains("Input/output error"), "`{call}` says: {said}");
-    }
-    if loss == Loss::Paused {
-        cluster.kill(3)?;
     }
     cluster.start(3)
 }

@@ -12,7 +12,7 @@ use crate::support::kills::kill_mid_move;
 use crate::support::module::{reload, SELFTEST};
 use crate::support::resting::Resting;
 use crate::support::scenario::Test;
-use crate::support::{checks, counting};
+use crate::support::{checks, counting, soak};
 use crate::ui::Step;
 
 const SYSCTLS: &str = "/proc/sys/holon";
@@ -20,9 +20,12 @@ const SYSCTLS: &str = "/proc/sys/holon";
 const NODES: [usize; 2] = [1, 2];
 
 /// The ordinal numbers of the allocations that fail: each of the first ones, and then a thinning
-/// sample, because a round is slow and one exec of a compiler makes a hundred allocations.
+/// sample, because a round is slow and one exec of a compiler makes a hundred allocations. With
+/// `--soak`, the sample is denser.
 fn numbers() -> impl Iterator<Item = u64> {
-    (1..12).chain(std::iter::successors(Some(12), |number| Some(number * 4 / 3)))
+    let (first, divisor): (u64, u64) = if soak::is_on() { (12, 3) } else { (4, 2) };
+    let sample = std::iter::successors(Some(first), move |number| Some(number + number / divisor));
+    (1..first).chain(sample)
 }
 
 /// Fails the allocations that the module makes in the tasks of programs.
@@ -102,7 +105,7 @@ fn moves(cluster: &mut Cluster) -> Result<()> {
 /// A reader of a pipe that stayed at home.
 fn files(cluster: &mut Cluster) -> Result<()> {
     let pipe = format!("-- sh -c '{} | cat >/dev/null'", counting::idle_command("/dev/stdout"));
-    for number in 1..10 {
+    for number in numbers().take_while(|number| *number < 10) {
         let job = cluster.run(1, &pipe)?;
         let id = cluster.find(1, job, "cat")?;
         cluster.migrate(&id, 2)?;

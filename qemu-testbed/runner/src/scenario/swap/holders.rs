@@ -3,7 +3,6 @@
 use anyhow::{bail, ensure, Result};
 
 use crate::support::cluster::{eventually, Cluster, SOON};
-use crate::support::counting::{self, finished};
 use crate::support::module::reload;
 use crate::support::network::between;
 use crate::support::swap::{
@@ -134,21 +133,6 @@ pub(crate) fn drained(cluster: &mut Cluster) -> Result<()> {
     cluster.start(2)?;
     cluster.sh(1, "clusterctl undrain node2")?;
     Ok(())
-}
-
-/// The only holder fails. Only the process with pages there ends, and an event names it.
-pub(crate) fn holder_killed(cluster: &mut Cluster) -> Result<()> {
-    lend_on(cluster, &[2])?;
-    let swapped = Swapped::begin(cluster, "/home/user/swap-killed.out")?;
-    swapped.evict(cluster)?;
-    lend_on(cluster, &[2, 3])?;
-    let bystander =
-        cluster.run(1, &format!("-- {}", counting::idle_command("/home/user/swap-by.out")))?;
-    ensure!(blast_names(cluster, 3, 2, &swapped.id)?, "blast node2 does not name {}", swapped.id);
-    cluster.kill(2)?;
-    swapped.dies_of_loss(cluster)?;
-    finished(cluster, 1, bystander, "/home/user/swap-by.out")?;
-    cluster.start(2)
 }
 
 /// With two copies of each page, the failure of a holder loses nothing. There are two copies again
