@@ -80,7 +80,7 @@ def run(tests, reply):
                 started = result.testsRun
                 yield test
                 if problems := result.errors + result.failures:
-                    reply("fail", problems[0][1])
+                    reply("fail", "".join(f"{it}\n{why[-2000:]}" for it, why in problems[:3]))
                 elif result.skipped or result.testsRun == started:
                     reply("skip", "; ".join(why for _, why in result.skipped))
                 else:

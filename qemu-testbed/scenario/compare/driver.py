@@ -8,10 +8,12 @@ known.
 import argparse
 import random
 import re
+import signal
 import sys
 import threading
 import time
 import tomllib
+import traceback
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -26,27 +28,28 @@ TIMESCALE = tomllib.loads(Path("/etc/holon/nodes.toml").read_text())["holon"]["t
 TEST_LIMIT_S = 30 * TIMESCALE
 # A run with moves repeats its tests until this many moves have succeeded, or gives up.
 MOVES_MIN, REFUSALS_MAX = 4, 60
+# After this many refusals in a row, a test has probably left state behind that cannot move.
+REFUSALS_PER_WORKER = 4
 HOME_SHARE_PER_MOVE = 1 / 10
-BALANCED_SAMPLE = 1 / 3
 
 
 class Run:
     """The results of one pass over the tests. A worker that hangs or crashes is replaced."""
 
-    def __init__(self, name: str, args: argparse.Namespace) -> None:
-        self.name, self.args = name, args
+    def __init__(self, name: str, args: argparse.Namespace, outside: dict[str, str]) -> None:
+        self.name, self.args, self.outside = name, args, outside
         self.random = random.Random(f"{name} {args.seed}")
         self.results: list[Result] = []
-        self.problems: list[str] = []
+        self.has_failed = False
         self.moves, self.node = 0, HOME
         self.refusals: Counter[str] = Counter()
+        self.recent_refusals: list[str] = []
 
     def select(self, tests: list[str]) -> list[str]:
         part, parts = map(int, self.args.part.split("/"))
         tests = [it for it in tests[part - 1::parts] if re.search(self.args.only, it)]
-        if self.name == "balanced" and not self.args.only:
-            sample = set(self.random.sample(tests, round(len(tests) * BALANCED_SAMPLE)))
-            tests = [it for it in tests if it in sample]
+        if not self.args.only and not self.args.every_test:
+            tests = verdict.sample(self.name, tests, self.args.seed)
         assert tests, "no test is selected"
         return tests
 
@@ -59,7 +62,7 @@ class Run:
         tests: list[str] = []
         while not tests or len(self.results) < len(tests):
             with closing(self.start()) as worker:
-                tests = tests or self.select(worker.tests)
+                tests, self.recent_refusals = tests or self.select(worker.tests), []
                 if not isinstance(worker, JobWorker):
                     all(self.test(worker, it) for it in tests[len(self.results):])
                 elif self.name == "away":
@@ -69,9 +72,16 @@ class Run:
 
     def test(self, worker: Worker, test: str) -> bool:
         """Returns whether the worker is still usable."""
-        began_away, began = worker.is_away(), time.monotonic()
+        began_away, began, moves = worker.is_away(), time.monotonic(), self.moves
         outcome, details = worker.run(test)
-        result = Result(test, outcome, details[-1500:], began_away, worker.is_away())
+        ended_away = worker.is_away()
+        if outcome != "pass" and self.name != "outside":
+            places = [("at home", "away")[it] for it in (began_away, ended_away)]
+            details += (f"\nIt began {places[0]} and ended {places[1]} at {time.strftime('%T')}, "
+                        f"after {time.monotonic() - began:.1f} s and {self.moves - moves} moves.")
+        result = Result(test, outcome, details, began_away, ended_away)
+        if self.name != "outside":
+            self.report(verdict.compare(self.name, [result], self.outside, self.args.differences))
         self.results.append(result)
         print(self.name, f"{time.monotonic() - began:.2f}", tuple(result), file=self.args.log)
         return outcome not in ("hang", "crash")
@@ -81,23 +91,25 @@ class Run:
             refusal = worker.move(node)
         except MoveError as error:
             refusal = str(error)
-            self.problems.append(refusal)
+            self.report([refusal])
         print(self.name, "move", node, repr(refusal), file=self.args.log)
         if refusal is None:
             self.moves += 1
+            self.recent_refusals = []
         else:
+            self.recent_refusals.append(refusal)
             names = re.findall(r"\((?:R\d+ )?([a-z-]+)\)", refusal)
             self.refusals[names[-1] if names else "other"] += 1
         return refusal is None
 
     def away(self, worker: JobWorker, tests: list[str]) -> None:
         for index, test in enumerate(tests):
-            if not worker.is_away():
-                if not self.move(worker, OTHERS[0]):
-                    assert index > 0, f"a new worker cannot move: {self.refusals} {self.problems}"
-                    # An earlier test has left state that cannot move, so a new worker continues.
+            while not worker.is_away():
+                if self.is_stuck():
+                    assert index > 0, f"a new worker cannot move: {self.recent_refusals}"
                     return
-                worker.wait_until_away()
+                if self.move(worker, OTHERS[0]):
+                    worker.wait_until_away()
             if not self.test(worker, test):
                 return
 
@@ -111,6 +123,8 @@ class Run:
                     if moving.done() or at_home > len(tests) * HOME_SHARE_PER_MOVE:
                         hurry.set()
                         took = moving.result()
+                        if self.is_stuck() and len(self.results) < len(tests):
+                            break
                         hurry, at_home = threading.Event(), 0
                         moving = pool.submit(self.move_later, worker, hurry, took)
                     if not self.test(worker, tests[len(self.results) % len(tests)]):
@@ -120,6 +134,10 @@ class Run:
                 worker.is_finished = True
                 hurry.set()
             moving.result()
+
+    def is_stuck(self) -> bool:
+        """Whether a new worker has to continue, because this one no longer moves."""
+        return len(self.recent_refusals) >= REFUSALS_PER_WORKER
 
     def needs_moves(self) -> bool:
         return self.moves < MOVES_MIN and self.refusals.total() < REFUSALS_MAX
@@ -138,15 +156,20 @@ class Run:
             self.node = target
         return time.monotonic() - began
 
-    def check(self, outside: dict[str, str], differences: list[verdict.Difference]) -> list[str]:
+    def report(self, problems: list[str]) -> None:
+        """Prints them at once, because a scenario that takes too long is ended by a power cut."""
+        for problem in problems:
+            print(f"{self.name}: {problem}\n", file=sys.stderr, flush=True)
+            self.has_failed = True
+
+    def check(self) -> list[str]:
         if self.name == "outside":
             return verdict.check_outside(self.results)
-        problems = self.problems + verdict.compare(self.name, self.results, outside, differences)
         if self.name == "away":
-            problems += verdict.check_away(self.results)
-        elif self.moves < MOVES_MIN:
-            problems.append(f"only {self.moves} moves have succeeded: {dict(self.refusals)}")
-        return problems
+            return verdict.check_away(self.results)
+        if self.moves < MOVES_MIN:
+            return [f"only {self.moves} moves have succeeded: {self.recent_refusals[-3:]}"]
+        return []
 
     def summary(self) -> str:
         counts = Counter(it.outcome for it in self.results)
@@ -163,20 +186,28 @@ def main() -> None:
     parser.add_argument("--seed", default="1")
     parser.add_argument("--part", default="1/1", metavar="K/N", help="run every Nth test")
     parser.add_argument("--only", default="", metavar="REGEX", help="run the matching tests")
+    parser.add_argument("--every-test", action="store_true", help="do not sample in any run")
     parser.add_argument("--runs", nargs="*", choices=verdict.RUNS, default=verdict.RUNS)
     args = parser.parse_args()
     args.log = open("/var/tmp/compare.log", "a", buffering=1)
-    differences = verdict.parse(Path(__file__).with_name("differences.md").read_text())
+    args.differences = verdict.parse(Path(__file__).with_name("differences.md").read_text())
     outside: dict[str, str] = {}
+    # Some tests need this signal, which the workers would ignore if the caller does.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     has_failed = False
     for name in ["outside", *args.runs]:
-        run, began = Run(name, args), time.monotonic()
-        run.execute()
+        run, began = Run(name, args, outside), time.monotonic()
+        try:
+            run.execute()
+        except Exception:
+            # The other runs can still find differences.
+            run.report([f"the run is incomplete: {traceback.format_exc()}"])
         outside = outside or {it.test: it.outcome for it in run.results}
         print(f"{name}: {run.summary()} in {time.monotonic() - began:.0f} s", flush=True)
-        for problem in run.check(outside, differences):
-            print(f"{name}: {problem}", file=sys.stderr)
-            has_failed = True
+        run.report(run.check())
+        has_failed |= run.has_failed
+        if not outside:
+            break
     sys.exit(has_failed)
 
 

@@ -16,6 +16,12 @@ WORKER = Path(__file__).with_name("worker.py")
 REFUSED, TIMED_OUT = 5, 6
 # A move that fails like this has met state that Holon should have either moved or refused.
 DEFECTS = ("(restore-failed)", "(capture-failed)", "(bad-image)")
+ABORT_WAIT_S = 10
+
+
+def shell(line: str) -> str:
+    return subprocess.run(["timeout", "30", "sh", "-c", line], stdout=subprocess.PIPE,
+                          stderr=subprocess.STDOUT, errors="replace", check=False).stdout
 
 
 class Worker:
@@ -30,9 +36,17 @@ class Worker:
             cwd="/", stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
         assert self.child.stdin and self.child.stdout
         self.requests, self.replies = self.child.stdin, self.child.stdout
-        line = self.replies.readline()
+        line = self.read(limit_s)
         assert line, f"the worker could not load {suite}: {self.output()}"
         self.tests: list[str] = json.loads(line)
+
+    def read(self, limit_s: float) -> bytes | None:
+        """Returns the next reply, an empty one if the worker has ended, or None if it is late."""
+        is_ready = select.select([self.replies], [], [], limit_s)[0]
+        return self.replies.readline() if is_ready else None
+
+    def state(self) -> str:
+        return shell(f"ps -o pid,ppid,stat,wchan:24,args:80 -s {self.child.pid}")
 
     def output(self) -> str:
         path = Path(self.directory, "output")
@@ -42,19 +56,26 @@ class Worker:
         """Returns the outcome and details. After "hang" or "crash", the worker is unusable."""
         with contextlib.suppress(BrokenPipeError):
             os.write(self.requests.fileno(), f"{test}\n".encode())
-        if not select.select([self.replies], [], [], self.limit_s)[0]:
-            return ["hang", self.output()]
-        line = self.replies.readline()
-        return json.loads(line) if line else ["crash", self.output()]
+        if line := self.read(self.limit_s):
+            reply: list[str] = json.loads(line)
+            return reply
+        state = self.state()
+        if line is None:
+            self.kill(signal.SIGABRT)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.child.wait(ABORT_WAIT_S)
+        details = f"{self.output()}\n{state}exit status {self.child.returncode}"
+        return ["hang" if line is None else "crash", details]
 
     def is_away(self) -> bool:
         return False
 
-    def kill(self) -> None:
-        os.killpg(self.child.pid, signal.SIGKILL)
+    def kill(self, number: signal.Signals) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.child.pid, number)
 
     def close(self) -> None:
-        self.kill()
+        self.kill(signal.SIGKILL)
         self.child.communicate(timeout=self.limit_s)
         shutil.rmtree(self.directory, ignore_errors=True)
 
@@ -68,7 +89,10 @@ class JobWorker(Worker):
         rows = json.loads(subprocess.check_output(["clusterctl", "ps", "-o", "json"]))["items"]
         self.row = next(row for row in rows if self.directory in row["command"])
         self.pid = int(subprocess.check_output(["pgrep", "-of", f"^python3 .*{self.directory}"]))
-        assert self.is_away() == (self.row["node"] != self.row["home"])
+        assert self.is_away() == (self.row["node"] != self.row["home"]), self.state()
+
+    def state(self) -> str:
+        return shell(f"cat /proc/{self.pid}/stack; clusterctl ps; clusterctl events | tail -n 12")
 
     def is_away(self) -> bool:
         """Looks for a surrogate, which maps no libraries. `clusterctl ps` would cost more than
@@ -83,7 +107,7 @@ class JobWorker(Worker):
         """The task at home becomes a surrogate only after `clusterctl migrate` has returned."""
         deadline = time.monotonic() + self.limit_s
         while not self.is_away():
-            assert time.monotonic() < deadline, "the worker has left no surrogate after its move"
+            assert time.monotonic() < deadline, f"the move has left no surrogate:\n{self.state()}"
             time.sleep(0.1)
 
     def move(self, node: str) -> str | None:
@@ -91,15 +115,15 @@ class JobWorker(Worker):
         done = subprocess.run([*AS_USER, "clusterctl", "migrate", self.row["id"], "--to", node],
                               capture_output=True, text=True, check=False)
         if done.returncode == 0:
-            return None
+            # A pinned worker that has gone home for a system call later leaves again by itself.
+            return None if " moved from " in done.stdout else f"{done.stdout} (same-node)"
         if done.returncode in (REFUSED, TIMED_OUT) and not any(it in done.stderr for it in DEFECTS):
             return done.stderr
         raise MoveError(f"a move to {node} ended with {done.returncode}: {done.stderr}")
 
-    def kill(self) -> None:
+    def kill(self, number: signal.Signals) -> None:
         # This fails if the worker has crashed, and the job has ended with it.
-        subprocess.run(["clusterctl", "job", "kill", "-s", "KILL", str(self.row["job"])],
-                       capture_output=True, check=False)
+        shell(f"clusterctl job kill -s {number.name.removeprefix('SIG')} {self.row['job']}")
 
 
 class MoveError(Exception):

@@ -74,4 +74,4 @@ def run(commands, reply):
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
                               errors="replace", check=False)
         log = ROUTINE_LINE.sub("", done.stdout)
-        reply(outcome(done.returncode, log), f"{log}exit status {done.returncode}")
+        reply(outcome(done.returncode, log), f"{log[-2000:]}exit status {done.returncode}")

@@ -4,7 +4,7 @@ import unittest
 from pathlib import Path
 
 import stressors
-from verdict import Result, check_away, check_outside, compare, parse
+from verdict import Result, check_away, check_outside, compare, parse, sample
 
 MANUAL = Path(__file__).parents[3] / "docs/reference/differences.md"
 HEADER = "| difference | runs | tests |\n|---|---|---|\n"
@@ -41,6 +41,17 @@ class Tests(unittest.TestCase):
         self.assertFalse(check_away([stayed, stayed, returned]))
         self.assertTrue(check_away([stayed, stayed, Result("b", "pass")]))
         self.assertTrue(check_away([returned]))
+
+    def test_a_test_that_has_not_run_outside_is_reported(self):
+        self.assertTrue(compare("moves", [Result("a", "pass")], {}, []))
+
+    def test_only_the_runs_with_moves_are_sampled(self):
+        tests = list("abcdefghi")
+        self.assertEqual([sample(run, tests, "1") for run in ("outside", "away")], [tests] * 2)
+        moves, balanced = (sample(run, tests, "1") for run in ("moves", "balanced"))
+        self.assertEqual((len(moves), len(balanced), len({*moves, *balanced})), (3, 3, 6))
+        self.assertEqual(moves, sorted(moves))
+        self.assertNotEqual(moves, sample("moves", tests, "2"))
 
     def test_a_malformed_row_is_an_error(self):
         for row in ("| text | abroad | `a` |", "| text | away | a |", "| away | `a` |"):

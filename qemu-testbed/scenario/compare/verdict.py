@@ -1,5 +1,6 @@
 """Compares the outcomes in a job with those outside, allowing for the manual's differences."""
 
+import random
 import re
 from fnmatch import fnmatchcase
 from itertools import takewhile
@@ -35,6 +36,15 @@ def parse(page: str) -> list[Difference]:
     return differences
 
 
+def sample(run: str, tests: list[str], seed: str) -> list[str]:
+    """The tests of a run. Each run with random moves gets another third, in the original order."""
+    if run not in ("moves", "balanced"):
+        return tests
+    shuffled = random.Random(seed).sample(tests, len(tests))
+    chosen = set(shuffled[run == "balanced"::3])
+    return [it for it in tests if it in chosen]
+
+
 def compare(run: str, results: list[Result], outside: dict[str, str],
             differences: list[Difference]) -> list[str]:
     """Returns a message for each outcome that is not acceptable."""
@@ -42,8 +52,9 @@ def compare(run: str, results: list[Result], outside: dict[str, str],
     problems = []
     for test, outcome, details, *_ in results:
         is_listed = outcome in ("fail", "skip") and any(fnmatchcase(test, it) for it in patterns)
-        if outcome != outside[test] and not is_listed:
-            problems.append(f"{test}: {outcome}, but {outside[test]} outside a job\n{details}")
+        expected = outside.get(test, "not run")
+        if outcome != expected and not is_listed:
+            problems.append(f"{test}: {outcome}, but {expected} outside a job\n{details}")
     return problems
 
 

@@ -7,6 +7,7 @@ each name that it reads. One process runs them all, because an emulated guest ne
 an interpreter and import a test module.
 """
 
+import faulthandler
 import fcntl
 import importlib
 import json
@@ -24,6 +25,8 @@ def main() -> None:
     with open(os.devnull) as null, open(f"{directory}/output", "a") as output:
         for fd, file in enumerate([null, output, output]):
             os.dup2(file.fileno(), fd)
+    # The driver aborts a worker that hangs, to learn where.
+    faulthandler.enable()
     os.mkdir(f"{directory}/cwd")
     os.chdir(f"{directory}/cwd")
     os.environ["TMPDIR"] = directory

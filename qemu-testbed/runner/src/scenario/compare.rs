@@ -9,18 +9,15 @@ use crate::image::extras;
 use crate::support::cluster::Cluster;
 use crate::support::packages::unpack;
 use crate::support::scenario::{long, Scenario};
+use crate::support::soak;
 use crate::{place, ui};
 
 pub(crate) const ALL: &[Scenario] = &[
     long("compare-terminals", |cluster| cpython(cluster, TERMINALS, "1/1")),
     long("compare-files", |cluster| cpython(cluster, FILES, "1/1")),
-    long("compare-directories-1", |cluster| cpython(cluster, DIRECTORIES, "1/2")),
-    long("compare-directories-2", |cluster| cpython(cluster, DIRECTORIES, "2/2")),
-    long("compare-os-1", |cluster| cpython(cluster, "test_os", "1/2")),
-    long("compare-os-2", |cluster| cpython(cluster, "test_os", "2/2")),
-    long("compare-posix", |cluster| cpython(cluster, "test_posix test_resource", "1/1")),
+    long("compare-directories", |cluster| cpython(cluster, DIRECTORIES, "1/1")),
+    long("compare-os", |cluster| cpython(cluster, "test_os", "1/1")),
     long("compare-signals", |cluster| cpython(cluster, "test_signal", "1/1")),
-    long("compare-interrupts", |cluster| cpython(cluster, "_test_eintr", "1/1")),
     long("compare-subprocess-1", |cluster| cpython(cluster, SUBPROCESS, "1/3")),
     long("compare-subprocess-2", |cluster| cpython(cluster, SUBPROCESS, "2/3")),
     long("compare-subprocess-3", |cluster| cpython(cluster, SUBPROCESS, "3/3")),
@@ -29,16 +26,16 @@ pub(crate) const ALL: &[Scenario] = &[
     long("compare-sockets-2", |cluster| cpython(cluster, "test_socket", "2/2")),
     long("compare-stress-data", |cluster| stressors(cluster, "data")),
     long("compare-stress-names", |cluster| stressors(cluster, "names")),
-    long("compare-stress-pipes", |cluster| stressors(cluster, "pipes")),
+    long("compare-stress-ipc", |cluster| stressors(cluster, "pipes sockets")),
     long("compare-stress-memory", |cluster| stressors(cluster, "memory")),
-    long("compare-stress-sockets", |cluster| stressors(cluster, "sockets")),
 ];
 
 const TERMINALS: &str = "test_pty test_tty test_termios test_ioctl test_openpty";
-const FILES: &str = "test_fileio test_file test_stat test_fcntl test_mmap test_unicode_file";
+const FILES: &str = "test_fileio test_file test_stat test_fcntl test_mmap test_unicode_file \
+    test_posix test_resource";
 const DIRECTORIES: &str = "test_shutil test_tempfile test_glob test_posixpath";
 const SUBPROCESS: &str = "test_subprocess test_popen";
-const POLLING: &str = "test_select test_poll test_epoll test_selectors";
+const POLLING: &str = "test_select test_poll test_epoll test_selectors _test_eintr";
 
 const SCRIPTS: &str = "qemu-testbed/scenario/compare";
 const DIFFERENCES: &str = "docs/reference/differences.md";
@@ -52,16 +49,16 @@ fn cpython(cluster: &Cluster, modules: &str, part: &str) -> Result<()> {
     drive(cluster, &format!("cpython {modules} --part {part}"))
 }
 
-fn stressors(cluster: &Cluster, group: &str) -> Result<()> {
+fn stressors(cluster: &Cluster, groups: &str) -> Result<()> {
     unpack(cluster, "stress-ng")?;
-    drive(cluster, &format!("stressors {group}"))
+    drive(cluster, &format!("stressors {groups}"))
 }
 
 fn drive(cluster: &Cluster, arguments: &str) -> Result<()> {
     cluster.push(1, &place::repo().join(SCRIPTS), "/var/tmp")?;
     cluster.push(1, &place::repo().join(DIFFERENCES), "/var/tmp/compare/differences.md")?;
-    let command =
-        format!("python3 /var/tmp/compare/driver.py {arguments} --seed {}", cluster.seed());
+    let (seed, extent) = (cluster.seed(), if soak::is_on() { " --every-test" } else { "" });
+    let command = format!("python3 /var/tmp/compare/driver.py {arguments} --seed {seed}{extent}");
     let output = cluster.capture(1, &format!("chmod -R a+rX /var/tmp/compare && {command}"))?;
     String::from_utf8_lossy(&output.stdout).lines().for_each(ui::note);
     ensure!(output.status.success(), "{command}:\n{}", String::from_utf8_lossy(&output.stderr));
