@@ -147,7 +147,7 @@ mod tests {
     use std::os::fd::AsRawFd;
 
     #[test]
-    fn an_open_file_that_loses_its_name_is_noticed() -> std::io::Result<()> {
+    fn an_open_file_that_loses_its_name_is_noticed() -> io::Result<()> {
         let directory = tempfile::tempdir()?;
         let top = directory.path().canonicalize()?;
         let (used, other) = (top.join("used"), top.join("other"));
