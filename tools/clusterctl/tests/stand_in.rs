@@ -315,6 +315,8 @@ fn assert_printed_unchanged(samples: &std::path::Path) {
         let printed = child.wait_with_output().expect("ended").stdout;
         let own_version = concat!(r#""clusterctl":""#, env!("CARGO_PKG_VERSION"));
         let expected = sample.replace(&format!(r#""clusterctl":"{tool}"#), own_version);
+        // A service has had this field since 0.3.0.
+        let expected = expected.replace(r#""scratch":[]}"#, r#""scratch":[],"mode":"active"}"#);
         assert_eq!(String::from_utf8_lossy(&printed), expected, "{}", path.display());
         count += 1;
     }

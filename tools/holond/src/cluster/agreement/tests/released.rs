@@ -25,7 +25,7 @@ fn a_released_cluster_continues_its_log() {
             let cluster = nodes.get(slot);
             sync(&cluster).expect("it has a quorum");
             let journal = fs::read_to_string(dir.join("log/journal")).expect("read");
-            let id = format!("{{\"Id\":{}}}", status(&cluster).id);
+            let id = format!("{{\"Id\":{}}}", status(&cluster).id.0);
             assert!(journal.contains(&id), "slot {slot} has discarded its log");
             assert!(u64::from(read(&cluster, |it| it.last_job)) >= last);
         }
