@@ -2,8 +2,6 @@
 //! describes it.
 
 pub(super) mod results;
-mod samples;
-mod writers;
 
 use std::path::PathBuf;
 
@@ -16,8 +14,9 @@ use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counting;
 use crate::support::postgres::database::{self, Database, Fault};
 use crate::support::released::{has_log, install_old, is_healthy, NO_STATE, UNLOAD};
+use crate::support::samples;
+use crate::support::writers::Writers;
 use crate::ui::Step;
-use writers::Writers;
 
 const FINISH: &str = "clusterctl upgrade finish";
 /// The first of the job numbers that nodes take without a quorum.

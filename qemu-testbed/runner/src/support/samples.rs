@@ -14,7 +14,7 @@ const STAGE: &str = "/var/tmp/sample";
 const STATE: &str = "log log-stage events.jsonl job-max jobs-whole-since *.json";
 const LISTS: [&str; 6] = ["job list", "mem status", "node list", "ps", "status", "version"];
 
-pub(super) fn collect(cluster: &mut Cluster) -> Result<()> {
+pub(crate) fn collect(cluster: &mut Cluster) -> Result<()> {
     let out = place::repo().join("target/samples");
     if out.exists() {
         fs::remove_dir_all(&out)?;

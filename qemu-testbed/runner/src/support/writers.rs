@@ -16,14 +16,14 @@ const PROGRAM: &str = r#"perl -MIO::Handle -e '$| = 1; $SIG{USR1} = sub { $done 
     until ($done) { $n++; syswrite $file, "$n\n" and $file->sync or die $!; print "$n\n";
         select undef, undef, undef, 0.5 }'"#;
 
-pub(super) struct Writers {
-    pub(super) job: u32,
-    pub(super) service: u32,
+pub(crate) struct Writers {
+    pub(crate) job: u32,
+    pub(crate) service: u32,
 }
 
 impl Writers {
     /// Starts both on node1. The other copy of the mirror is on node2.
-    pub(super) fn start(cluster: &Cluster) -> Result<Self> {
+    pub(crate) fn start(cluster: &Cluster) -> Result<Self> {
         (1..=cluster.len()).try_for_each(|node| unpack_on(cluster, node, "drbd-utils"))?;
         cluster.sh(1, "clusterctl volume create rows --mirror node1,node2 --size 64M")?;
         let options = "--name rows --restart always --on node1 --volume rows --cwd /";
@@ -38,7 +38,7 @@ impl Writers {
     }
 
     /// Checks that the mirror is whole, and that a new checkpoint gets a replica.
-    pub(super) fn are_protected(&self, cluster: &Cluster) -> Result<()> {
+    pub(crate) fn are_protected(&self, cluster: &Cluster) -> Result<()> {
         eventually("both copies to be current", 3 * SOON, || {
             Ok((cluster.json(1, "volume list")?["items"][0]["state"] == "ok").then_some(()))
         })?;
@@ -56,7 +56,7 @@ impl Writers {
 
     /// Moves the job to node1, which alone has the new release, and on to node2. Each release
     /// takes a checkpoint, which must be one that the old one can restore.
-    pub(super) fn moves_both_ways(&self, cluster: &Cluster) -> Result<()> {
+    pub(crate) fn moves_both_ways(&self, cluster: &Cluster) -> Result<()> {
         for to in [1, 2] {
             let home = super::home_of(cluster, self.job)?;
             if home != to {
@@ -70,7 +70,7 @@ impl Writers {
     }
 
     /// Rolls the job back, lets it end, and checks that its first node has each line once.
-    pub(super) fn finish_job(&self, cluster: &Cluster) -> Result<()> {
+    pub(crate) fn finish_job(&self, cluster: &Cluster) -> Result<()> {
         let job = self.job;
         cluster.sh(1, &as_user(&format!("clusterctl restore {job}")))?;
         is_protected(cluster, 1, job, |row| row["restarts"] == 1)?;
@@ -86,7 +86,7 @@ impl Writers {
     }
 
     /// Removes the service, and checks that both copies have each line that it has printed.
-    pub(super) fn finish_service(&self, cluster: &Cluster) -> Result<()> {
+    pub(crate) fn finish_service(&self, cluster: &Cluster) -> Result<()> {
         let log = cluster.sh(1, &format!("clusterctl job logs {}", self.service))?;
         let printed = super::counted(&log)?;
         cluster.sh(1, "timeout 300 clusterctl service remove rows")?;
