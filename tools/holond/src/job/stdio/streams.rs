@@ -86,8 +86,14 @@ mod tests {
         (socket.into(), peer)
     }
 
+    /// Only the last close of a socket blocks, and another test may fork while one is open. Such a
+    /// round has fewer blocked closes than the limit, so it is repeated.
     #[test]
     fn blocked_closes_of_one_user_are_bounded() {
+        assert!((0..5).any(|_| is_refused_at_the_limit()));
+    }
+
+    fn is_refused_at_the_limit() -> bool {
         let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
         setsockopt(&listener, sockopt::RcvBuf, &1).expect("set");
         let null = || File::open("/dev/null").expect("open").into();
@@ -99,10 +105,12 @@ mod tests {
             all.keep(7, 1000, [socket, null(), null()]);
             all.drop_job(7);
         }
-        assert!(!all.admits(1000) && all.admits(1001));
+        let is_refused = !all.admits(1000);
+        assert!(all.admits(1001));
         drop(peers);
         while !all.admits(1000) {
             std::thread::yield_now();
         }
+        is_refused
     }
 }
