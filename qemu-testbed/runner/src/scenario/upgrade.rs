@@ -15,7 +15,7 @@ use crate::support::counting;
 use crate::support::postgres::database::{self, Database, Fault};
 use crate::support::released::{has_log, install_old, is_healthy, NO_STATE, UNLOAD};
 use crate::support::samples;
-use crate::support::writers::Writers;
+use crate::support::writers::{counted, home_of, Writers};
 use crate::ui::Step;
 
 const FINISH: &str = "clusterctl upgrade finish";
@@ -232,19 +232,6 @@ fn numbers_follow(cluster: &Cluster, first: usize, mut last: u32) -> Result<u32>
         last = job;
     }
     Ok(last)
-}
-
-fn home_of(cluster: &Cluster, job: u32) -> Result<usize> {
-    let row = cluster.json(1, &format!("job show {job}"))?;
-    let home = row["home"].as_str().and_then(|name| name.strip_prefix("node")?.parse().ok());
-    home.with_context(|| format!("job {job} has no home: {row}"))
-}
-
-/// Checks that the lines are the numbers from 1 on, and returns the last.
-fn counted(text: &str) -> Result<usize> {
-    let gap = text.lines().zip(1u32..).find(|(line, number)| *line != number.to_string());
-    ensure!(gap.is_none(), "a line differs from its number: {gap:?}");
-    Ok(text.lines().count())
 }
 
 fn has_kept_counting(cluster: &Cluster, job: u32) -> Result<()> {

@@ -1,7 +1,7 @@
 //! A checkpointed job and a service on a mirror. Each appends numbers to a file, and prints a
 //! number once that is synced.
 
-use anyhow::{ensure, Result};
+use anyhow::{ensure, Context, Result};
 use serde_json::Value;
 
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
@@ -58,7 +58,7 @@ impl Writers {
     /// takes a checkpoint, which must be one that the old one can restore.
     pub(crate) fn moves_both_ways(&self, cluster: &Cluster) -> Result<()> {
         for to in [1, 2] {
-            let home = super::home_of(cluster, self.job)?;
+            let home = home_of(cluster, self.job)?;
             if home != to {
                 cluster.sh(home, &format!("clusterctl job move {} --to node{to}", self.job))?;
             }
@@ -75,12 +75,12 @@ impl Writers {
         cluster.sh(1, &as_user(&format!("clusterctl restore {job}")))?;
         is_protected(cluster, 1, job, |row| row["restarts"] == 1)?;
         self.are_protected(cluster)?;
-        let formats = self.formats_on(cluster, super::home_of(cluster, job)?)?;
+        let formats = self.formats_on(cluster, home_of(cluster, job)?)?;
         ensure!(formats.contains('2'), "after the upgrade, the home has the formats {formats:?}");
         cluster
             .sh(1, &format!("clusterctl job kill {job} -s USR1 && clusterctl job wait {job}"))?;
-        let printed = super::counted(&cluster.sh(1, &format!("clusterctl job logs {job}"))?)?;
-        let stored = super::counted(&cluster.sh(1, &format!("cat {DIRECTORY}/rows"))?)?;
+        let printed = counted(&cluster.sh(1, &format!("clusterctl job logs {job}"))?)?;
+        let stored = counted(&cluster.sh(1, &format!("cat {DIRECTORY}/rows"))?)?;
         ensure!(stored == printed, "the job has printed {printed} rows, and delivered {stored}");
         cluster.sh(1, &format!("rm -r {DIRECTORY}")).map(drop)
     }
@@ -88,7 +88,7 @@ impl Writers {
     /// Removes the service, and checks that both copies have each line that it has printed.
     pub(crate) fn finish_service(&self, cluster: &Cluster) -> Result<()> {
         let log = cluster.sh(1, &format!("clusterctl job logs {}", self.service))?;
-        let printed = super::counted(&log)?;
+        let printed = counted(&log)?;
         cluster.sh(1, "timeout 300 clusterctl service remove rows")?;
         eventually("the mirror to be idle", SOON, || {
             let idle = "grep 'Connected ro:Secondary/Secondary ds:UpToDate/UpToDate' /proc/drbd";
@@ -100,9 +100,22 @@ impl Writers {
                 Ok(cluster.sh(node, &format!("losetup -j {IMAGE}"))?.is_empty().then_some(()))
             })?;
             let read = format!("mount -o ro -t ext4 {IMAGE} /mnt && cat /mnt/rows && umount /mnt");
-            let stored = super::counted(&cluster.sh(node, &format!("{read} && rm {IMAGE}"))?)?;
+            let stored = counted(&cluster.sh(node, &format!("{read} && rm {IMAGE}"))?)?;
             ensure!(stored >= printed, "of {printed} synced rows, node{node} has {stored}");
         }
         Ok(())
     }
+}
+
+pub(crate) fn home_of(cluster: &Cluster, job: u32) -> Result<usize> {
+    let row = cluster.json(1, &format!("job show {job}"))?;
+    let home = row["home"].as_str().and_then(|name| name.strip_prefix("node")?.parse().ok());
+    home.with_context(|| format!("job {job} has no home: {row}"))
+}
+
+/// Checks that the lines are the numbers from 1 on, and returns the last.
+pub(crate) fn counted(text: &str) -> Result<usize> {
+    let gap = text.lines().zip(1u32..).find(|(line, number)| *line != number.to_string());
+    ensure!(gap.is_none(), "a line differs from its number: {gap:?}");
+    Ok(text.lines().count())
 }
