@@ -21,8 +21,9 @@ pub(super) fn check(file: &File, offences: &mut Vec<Offence>) {
     let mut push = |line: usize, what: String| {
         offences.push(Offence { path: file.path.clone(), line, what });
     };
-    let lock = file.name() == "Cargo.lock";
-    if file.bytes.len() > BLOB_LEN_MAX && !lock {
+    // A sample has to stay as its release wrote it, with the space that the format reserves.
+    let is_exempt = file.name() == "Cargo.lock" || file.path.contains("/tests/released/");
+    if file.bytes.len() > BLOB_LEN_MAX && !is_exempt {
         push(0, format!("{} bytes: more than {BLOB_LEN_MAX}", file.bytes.len()));
     }
     let Some(text) = file.text().filter(|_| CODE.contains(&file.extension())) else {
@@ -183,5 +184,6 @@ mod tests {
         assert_eq!(offences("s/x.c", &"\t".repeat(13)).len(), 1);
         assert!(offences("README.md", &"x".repeat(1000)).is_empty());
         assert_eq!(offences("a.bin", &"x".repeat(BLOB_LEN_MAX + 1)).len(), 1);
+        assert!(offences("a/tests/released/b", &"x".repeat(BLOB_LEN_MAX + 1)).is_empty());
     }
 }
