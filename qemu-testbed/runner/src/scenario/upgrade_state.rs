@@ -7,6 +7,7 @@ use crate::instance::ready;
 use crate::place;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::joining;
+use crate::support::module::AWAIT_INITS;
 
 /// The state and the configuration of node1, and in `peers` the state of the other nodes.
 const SAMPLE: &str = "tools/holond/tests/released/format-4";
@@ -35,11 +36,18 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     eventually("job 4 to be lost", SOON, || {
         Ok((cluster.json(1, "job show 4")?["state"] == "lost").then_some(()))
     })?;
+    (1..=3).try_for_each(|node| joining::is_healthy(cluster, node, 3))?;
+    let all = cluster.processes(3)?;
+    let servers = all.iter().filter(|it| it.command.starts_with("redis-server")).count();
+    let is_alone = servers == 1 && all.iter().all(|it| it.job == LAST_JOB);
+    ensure!(is_alone, "only the service should run, and only once: {all:?}");
     let next = cluster.run_as_root(3, "-- true")?;
     // Without a quorum, a node would take a number from a range of its own, far above.
     ensure!((LAST_JOB + 1..100).contains(&next), "the next job has the number {next}");
-    cluster.sh(3, &format!("clusterctl job wait {next} && clusterctl job kill cache"))?;
-    cluster.ended(3, LAST_JOB, SOON)?;
+    cluster.sh(3, &format!("clusterctl job wait {next}"))?;
+    cluster.sh(3, "timeout 300 clusterctl service remove cache")?;
+    // The module cannot be unloaded until the daemon has removed the service's network.
+    (1..=3).try_for_each(|node| cluster.sh(node, AWAIT_INITS).map(drop))?;
     joining::restore(cluster)
 }
 
