@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds a small C project again and again, until the file `stop` exists. After each build it prints
-# a checksum of the objects.
+# its number and a checksum of the objects, and appends that line to the file `results`.
 set -eu
 
 objects=
@@ -16,9 +16,13 @@ for file in 1 2 3 4 5 6 7 8; do
 done
 printf 'CFLAGS = -O2\nall:%s\n' "$objects" >Makefile
 
+count=0
 while :; do
     make -s -j6
-    echo "result $(cat ./*.o | cksum)"
+    count=$((count + 1))
+    line="result $count $(cat ./*.o | cksum)"
+    echo "$line" >>results
+    echo "$line"
     rm ./*.o
     # All guests share the host's cores, and the other loads need some too.
     for _ in 1 2 3 4 5 6 7 8; do

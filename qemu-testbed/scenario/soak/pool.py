@@ -1,9 +1,10 @@
 """pool.py light|busy: gives batches of tasks to a process pool, until the file `stop` exists.
 
-A light task mostly sleeps. After each batch, this prints a checksum of what the workers have
-returned and written, and how many tasks they have counted. It exits with status 245 if it has lost
-a worker.
+A light task mostly sleeps. After each batch, this prints its number, a checksum of what the workers
+have returned and written, and how many tasks they have counted, and appends that line to the file
+`results`. It exits with status 245 if it has lost a worker.
 """
+import itertools
 import multiprocessing
 import os
 import sys
@@ -15,13 +16,17 @@ from pathlib import Path
 
 IS_BUSY = sys.argv[1] == "busy"
 TASK_S = 2
+# A busy pool computes only in the first batches of each cycle. Its workers would otherwise take all
+# of the host's cores from the nodes that boot or take a job over.
+BUSY_BATCHES = 3
+CYCLE = 9
 WORKERS = 4
 TASKS = range(WORKERS)
 FORK = multiprocessing.get_context("fork")
 counter = FORK.Value("i", 0)
 
 
-def task(number: int) -> int:
+def task(number: int, is_busy: bool) -> int:
     with counter.get_lock():
         counter.value += 1
     # A second instance of the task would find the file.
@@ -30,7 +35,7 @@ def task(number: int) -> int:
         for step in range(20_000):
             value = (value * 31 + step) % 1_000_003
         file.write(f"{value}\n")
-    if IS_BUSY:
+    if is_busy:
         end = time.process_time() + TASK_S
         while time.process_time() < end:
             sum(range(50_000))
@@ -39,8 +44,9 @@ def task(number: int) -> int:
     return value
 
 
-def batch(executor: ProcessPoolExecutor) -> str:
-    checksum = zlib.crc32(repr(list(executor.map(task, TASKS))).encode())
+def batch(executor: ProcessPoolExecutor, is_busy: bool) -> str:
+    values = executor.map(task, TASKS, itertools.repeat(is_busy))
+    checksum = zlib.crc32(repr(list(values)).encode())
     for number in TASKS:
         checksum = zlib.crc32(Path(f"task{number}").read_bytes(), checksum)
         os.unlink(f"task{number}")
@@ -51,8 +57,11 @@ def batch(executor: ProcessPoolExecutor) -> str:
 
 def main() -> None:
     with ProcessPoolExecutor(WORKERS, FORK) as executor:
-        while True:
-            print("result", batch(executor), flush=True)
+        for done in itertools.count():
+            line = f"result {done + 1} {batch(executor, IS_BUSY and done % CYCLE < BUSY_BATCHES)}"
+            with open("results", "a") as file:
+                print(line, file=file)
+            print(line, flush=True)
             if os.path.exists("stop"):
                 return
 

@@ -18,6 +18,13 @@ grep -vx nothing /proc/sys/holon/held | objects 'in the module:'
 # `cat` keeps a user's scope open for some minutes after the last job.
 ps --ppid "$pid" -o pid=,stat=,comm= | awk '$2 !~ /^S/ || $3 != "cat"' | objects 'child process'
 find /sys/fs/cgroup -type d -name 'holon-job-[0-9]*' 2>/dev/null | objects cgroup
+# The bound on the number of descriptors would let each round leak one.
+find "/proc/$pid/fd" -mindepth 1 -maxdepth 1 -printf '%l\n' 2>/dev/null |
+    grep -E -e '^/(home|tmp|vol|var/log/holon|var/lib/holon-|dev/drbd|dev/loop)' \
+        -e '^/var/lib/holon/(carried|checkpoints|placeholders|temporary|writes)' \
+        -e 'holon-job-[0-9]|pidfd|fanotify|^(ipc|mnt|net|pid|time|uts):' | objects descriptor
+find /sys/class/net /sys/block -maxdepth 1 -name 'holon-[0-9]*' -o -name 'drbd*' | objects device
+cat /sys/block/loop*/loop/backing_file 2>/dev/null | objects 'loop device of'
 cut -d ' ' -f 1-3 "/proc/$pid/mounts" | grep -e holon -e drbd | objects mount
 {
     find /var/lib/holon -mindepth 2 -maxdepth 3 ! -path '/var/lib/holon/log/*' || :

@@ -13,7 +13,7 @@ use crate::given::Stopwatch;
 use crate::place;
 use crate::support::builds::Trap;
 use crate::support::checks;
-use crate::support::cluster::{Cluster, Running};
+use crate::support::cluster::Cluster;
 use crate::support::counters::in_time;
 use crate::support::postgres::database::{self, Database};
 use crate::support::scenario::{long, Scenario};
@@ -70,10 +70,15 @@ fn run(cluster: &mut Cluster, play: fn(&mut Database<'_>) -> Result<()>) -> Resu
     let first_daemon = daemon(cluster, survivor)?;
     // This also syncs the scripts, and ends by looking up every acknowledged transaction.
     database::survives(cluster, "service apply --on node1", &[("soak", play)])?;
+    // The nodes have had different roles, so one run should show the leaks of all.
+    let mut leaks = Vec::new();
     for (node, usage) in (1..).zip(before) {
-        usage.is_regained(cluster, node, Since::Start)?;
+        if let Err(error) = usage.is_regained(cluster, node, Since::Start) {
+            leaks.push(format!("{error:#}"));
+        }
         cluster.sh(node, "rm -rf /home/user/soak-*")?;
     }
+    ensure!(leaks.is_empty(), "{}", leaks.join("\n"));
     is_same_daemon(cluster, survivor, &first_daemon)
 }
 
@@ -179,11 +184,12 @@ impl<'a, 'b> Soak<'a, 'b> {
 
         let mut counts = Vec::new();
         let mut strike = |db: &mut Database<'_>| {
-            let drain = begin(db, fault)?;
+            cause(db, fault)?;
+            // A result from before this moment does not show that a job works without the node.
             for batch in batches.iter().filter(|it| it.home != fault.node) {
                 counts.push((batch, batch.count(db.cluster)?));
             }
-            complete(db, fault, drain)
+            anyhow::Ok(())
         };
         if is_service_hit && is_loss {
             self.db.fails_over(strike)?;
@@ -215,7 +221,7 @@ impl<'a, 'b> Soak<'a, 'b> {
         let cluster = &*self.db.cluster;
         let mode = if fault.is_busy { "busy" } else { "light" };
         let pool = self.pool.start(cluster, fault.pool_home, mode)?;
-        pool.send_worker(cluster, fault.worker_node)?;
+        pool.place_workers(cluster, fault)?;
         let is_trapped = fault.kind == Kind::PowerOff && fault.build_home != fault.node;
         let trap = is_trapped.then(|| Trap::set(cluster, fault.node)).transpose()?;
         let build = self.build.start(cluster, fault.build_home, "")?;
@@ -266,25 +272,16 @@ impl<'a, 'b> Soak<'a, 'b> {
     }
 }
 
-/// Begins a fault, and returns the command if it is a drain.
-fn begin(db: &mut Database<'_>, fault: &Fault) -> Result<Option<Running>> {
+/// Causes a fault, and waits until the node is empty, or the others have noticed that it is gone.
+fn cause(db: &mut Database<'_>, fault: &Fault) -> Result<()> {
     match fault.kind {
-        Kind::Cut => db.isolate(fault.node, true).map(|()| None),
-        Kind::PowerOff => db.cluster.kill(fault.node).map(|()| None),
+        Kind::Cut => db.isolate(fault.node, true)?,
+        Kind::PowerOff => db.cluster.kill(fault.node)?,
         Kind::Drain | Kind::Maintenance => {
             // A build cannot leave its home at every moment.
-            let line = format!("clusterctl drain node{} --deadline 5m 2>&1", fault.node);
-            db.cluster.begin(fault.observer(), &line).map(Some)
+            let line = format!("clusterctl drain node{} --deadline 5m", fault.node);
+            db.cluster.sh(fault.observer(), &line)?;
         }
-    }
-}
-
-/// Waits until the node is empty, or the others have noticed that it is gone.
-fn complete(db: &mut Database<'_>, fault: &Fault, drain: Option<Running>) -> Result<()> {
-    if let Some(drain) = drain {
-        let output = drain.finish()?;
-        let said = String::from_utf8_lossy(&output.stdout);
-        ensure!(output.status.success(), "the drain has ended with {}:\n{said}", output.status);
     }
     if fault.kind == Kind::Maintenance {
         // A shutdown would sync the users' files too.

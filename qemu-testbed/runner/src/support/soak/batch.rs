@@ -9,7 +9,7 @@ use super::plan::{Fault, Kind};
 use super::SCRIPTS;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 
-/// A script, and what it prints for each computation in an undisturbed run.
+/// A script, and what it prints after the number of each computation in an undisturbed run.
 pub(crate) struct Program {
     command: &'static str,
     result: String,
@@ -19,9 +19,10 @@ impl Program {
     /// Runs it once without Holon.
     pub(crate) fn new(cluster: &Cluster, command: &'static str, arguments: &str) -> Result<Self> {
         let line = format!("{} && :>stop && {command} {arguments}", enter("soak-plain"));
-        let result = cluster.sh(3, &as_user(&format!("{line} && rm -r ~/soak-plain")))?;
-        ensure!(results(&result).eq([&result]), "`{command}` has printed:\n{result}");
-        Ok(Self { command, result })
+        let said = cluster.sh(3, &as_user(&format!("{line} && rm -r ~/soak-plain")))?;
+        let result = said.strip_prefix("result 1 ").filter(|it| !it.contains('\n'));
+        let result = result.with_context(|| format!("`{command}` has printed:\n{said}"))?;
+        Ok(Self { command, result: result.into() })
     }
 
     /// Starts it as a job in a new directory.
@@ -41,6 +42,14 @@ fn enter(directory: &str) -> String {
 
 fn results(log: &str) -> impl Iterator<Item = &str> {
     log.lines().filter(|line| line.starts_with("result "))
+}
+
+/// Counts the results in a log, unless one is wrong, missing or repeated.
+fn counted(log: &str, result: &str) -> Option<usize> {
+    results(log).try_fold(0, |before: usize, line| {
+        let number = before + 1;
+        (line == format!("result {number} {result}")).then_some(number)
+    })
 }
 
 fn is_over(row: &Value) -> bool {
@@ -71,12 +80,12 @@ impl Batch {
         cluster.sh(self.home, &format!("clusterctl job logs {}", self.job))
     }
 
-    /// How many results it has printed. Fails if one differs from that of the undisturbed run.
+    /// How many results it has printed. Fails if they differ from those of an undisturbed run.
     pub(crate) fn count(&self, cluster: &Cluster) -> Result<usize> {
         let (log, Self { job, result, .. }) = (self.log(cluster)?, self);
-        let is_right = results(&log).all(|line| line == result);
-        ensure!(is_right, "instead of {result:?}, job {job} has printed:\n{log}");
-        Ok(results(&log).count())
+        counted(&log, result).with_context(|| {
+            format!("instead of numbered lines with {result:?}, job {job} has printed:\n{log}")
+        })
     }
 
     /// Waits until it has printed more than `count` results, or has ended.
@@ -86,21 +95,31 @@ impl Batch {
         })
     }
 
-    /// Moves one of the pool's workers, and keeps it there. The balancer would not do for this,
-    /// because it avoids the nodes that have failed.
-    pub(crate) fn send_worker(&self, cluster: &Cluster, to: usize) -> Result<()> {
+    /// Moves one of the pool's workers to its node. The balancer would not do for this, because it
+    /// avoids the nodes that have failed.
+    pub(crate) fn place_workers(&self, cluster: &Cluster, fault: &Fault) -> Result<()> {
         self.goes_beyond(cluster, 0)?;
         let main = self.row(cluster)?["main"].take();
-        let mut all = cluster.processes(self.home)?.into_iter().filter(|it| it.job == self.job);
-        let Some(worker) = all.find(|it| it.command.contains("pool.py") && main != it.id) else {
+        let mut all = cluster.processes(self.home)?;
+        all.retain(|it| it.job == self.job && it.command.contains("pool.py"));
+        let Some(worker) = all.iter().find(|it| main != it.id) else {
             bail!("job {} has no worker:\n{}", self.job, self.log(cluster)?)
         };
-        cluster.sh(self.home, &as_user(&format!("clusterctl pin {}", worker.id)))?;
+        // When the build overloads their home, the balancer may send these to the failing node.
+        for other in all.iter().filter(|it| fault.spares_pool() && it.id != worker.id) {
+            self.keep_on(cluster, &other.id, self.home)?;
+        }
+        self.keep_on(cluster, &worker.id, fault.worker_node)
+    }
+
+    /// Pins one of its processes to a node.
+    fn keep_on(&self, cluster: &Cluster, id: &str, to: usize) -> Result<()> {
+        cluster.sh(self.home, &format!("clusterctl pin {id}"))?;
         // A move by the balancer may have begun before the pin.
         let mut moved = Ok(());
-        let waited = eventually("the worker to move", SOON, || {
-            if cluster.alive(self.home, &worker.id)?.node != format!("node{to}") {
-                moved = cluster.migrate(&worker.id, to);
+        let waited = eventually(&format!("{id} to move"), SOON, || {
+            if cluster.alive(self.home, id)?.node != format!("node{to}") {
+                moved = cluster.migrate(id, to);
                 return Ok(moved.is_ok().then_some(()));
             }
             Ok(Some(()))
@@ -146,6 +165,12 @@ impl Batch {
             let events = Vec::from_iter(events.iter().map(Value::to_string)).join("\n");
             format!("job {job} has failed without having lost state: {row}\n{log}\n{events}")
         })?;
+        if end == End::Complete {
+            // After a drain of its home, some of these lines have been written back from a copy.
+            let stored = cluster.sh(self.home, &format!("cat {}/results", self.directory))?;
+            let is_whole = count > 0 && counted(&stored, &self.result) == Some(count);
+            ensure!(is_whole, "job {job} has printed {count} results, but stored:\n{stored}");
+        }
         Ok((end, count))
     }
 
@@ -179,6 +204,14 @@ mod tests {
 
     use super::super::plan::Plan;
     use super::*;
+
+    #[test]
+    fn each_result_has_to_be_there_once() {
+        assert_eq!(counted("result 1 ab\nmake: a warning\nresult 2 ab", "ab"), Some(2));
+        for log in ["result 2 ab", "result 1 ab\nresult 1 ab", "result 1 ab\nresult 2 cd"] {
+            assert_eq!(counted(log, "ab"), None, "{log}");
+        }
+    }
 
     #[test]
     fn only_the_loss_of_state_excuses_a_failure() {

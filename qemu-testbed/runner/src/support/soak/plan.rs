@@ -46,6 +46,12 @@ impl Fault {
     pub(crate) fn observer(&self) -> usize {
         self.node % NODES.len() + 1
     }
+
+    /// Whether the pool is meant to have nothing on a node that is lost.
+    pub(crate) fn spares_pool(&self) -> bool {
+        let is_elsewhere = ![self.pool_home, self.worker_node].contains(&self.node);
+        self.kind.is_loss() && is_elsewhere && !self.is_busy
+    }
 }
 
 impl fmt::Display for Fault {
@@ -163,6 +169,7 @@ mod tests {
             assert!(![fault.build_home, fault.pool_home, fault.observer()].contains(&fault.node));
             assert_eq!(fault.worker_node == fault.node, fault.kind != Kind::Cut, "{fault}");
             assert_ne!(fault.worker_node, fault.pool_home);
+            assert_eq!(fault.spares_pool(), fault.kind == Kind::Cut, "{fault}");
         }
     }
 }
