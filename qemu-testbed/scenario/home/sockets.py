@@ -1,9 +1,8 @@
 """sockets.py WAY...: a job without an address keeps its sockets when its home moves, and when it is
 restored from a checkpoint.
 
-This runs on node1. `leave` drains it and prints a job, which `finish JOB` checks on another node.
+This runs on node1. `begin` prints an ordinary job, which `finish JOB` checks after a drain.
 """
-import json
 import shlex
 import socket
 import subprocess
@@ -218,21 +217,17 @@ def rights() -> None:
     assert done.returncode != 0 and "Permission denied" in done.stderr, done.stderr
 
 
-def leave() -> None:
+def begin() -> None:
     job = start(f"--cwd {user('mktemp -d /home/user/sockets.XXXXXX')}")
-    assert "ports that would be on" in sh("clusterctl drain node1 --carry --dry-run")
-    result = json.loads(sh("clusterctl drain node1 --carry -o json"))
-    outcome = next(it for it in result["jobs"] if it["job"] == int(job))
-    assert result["safe"] and any(it.startswith("udp [::1]:") for it in outcome["ports"]), result
     CLEANUP.pop_all()
     print(job)
 
 
 if sys.argv[1] == "finish":
     finish(sys.argv[2])
-elif sys.argv[1] == "leave":
+elif sys.argv[1] == "begin":
     with CLEANUP:
-        leave()
+        begin()
 else:
     failed = []
     for way in sys.argv[1:]:

@@ -12,7 +12,7 @@ mod upgrade;
 use anyhow::{ensure, Result};
 
 use crate::support::cluster::Cluster;
-use crate::support::homes::{move_and_return, Build, Worker, SERVER};
+use crate::support::homes::{move_and_return, Project, Worker, SERVER};
 use crate::support::nfs::with_nfs;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{self, script_on};
@@ -69,14 +69,21 @@ fn objects(cluster: &mut Cluster, ways: &str) -> Result<()> {
 /// sockets, which were all started there.
 fn drain(cluster: &mut Cluster) -> Result<()> {
     let worker = Worker::start(cluster, "", "")?;
-    let build = Build::start(cluster)?;
-    let expectation = cluster.sh(2, "clusterctl drain node1 --dry-run")?;
-    ensure!(expectation.contains("expected: safe to power off: yes"), "{expectation}");
-    // This starts the ordinary job, and drains the node.
-    let job = cluster.sh(1, &script_on(cluster, 1, "home/sockets.py leave")?)?;
+    // The build must still be running in the drain, and some of the sockets have timeouts.
+    let project = Project::shared(cluster)?;
+    let job: u32 = cluster.sh(1, &script_on(cluster, 1, "home/sockets.py begin")?)?.parse()?;
+    let build = project.build(cluster, "--portable")?;
+    let plan = cluster.sh(2, "clusterctl drain node1 --carry --dry-run")?;
+    let phrases = ["expected: safe to power off: yes", "ports that would be on"];
+    ensure!(phrases.iter().all(|it| plan.contains(it)), "{plan}");
+    let result = cluster.json(2, "drain node1 --carry")?;
+    let mut outcomes = result["jobs"].as_array().into_iter().flatten();
+    let has_port =
+        outcomes.any(|it| it["job"] == job && it["ports"].to_string().contains("\"udp [::1]:"));
+    ensure!(result["safe"] == true && has_port, "the drain has reported {result}");
     cluster.kill(1)?;
     cluster.sees_up(2, 2)?;
-    cluster.sh(2, &script_on(cluster, 2, &format!("home/sockets.py finish {}", job.trim()))?)?;
+    cluster.sh(2, &script_on(cluster, 2, &format!("home/sockets.py finish {job}"))?)?;
     worker.finish(cluster)?;
     build.finish(cluster)?;
     cluster.start(1)?;

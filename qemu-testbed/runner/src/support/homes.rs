@@ -96,6 +96,37 @@ fn tour(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+const DIGEST: &str = "sha256sum $(sort targets) | sha256sum";
+
+/// The sources for a [`Build`]. Creating them takes longer than that does.
+pub(crate) struct Project<'a> {
+    dir: &'a str,
+    expected: String,
+}
+
+impl<'a> Project<'a> {
+    pub(crate) fn shared(cluster: &Cluster) -> Result<Self> {
+        Self::create(cluster, SHARED, 40)
+    }
+
+    /// `seconds` is the CPU time of a build.
+    fn create(cluster: &Cluster, dir: &'a str, seconds: u32) -> Result<Self> {
+        let prepare = format!(
+            "cd {dir} && {PROGRAMS}/project project {seconds} && cp -a project local && \
+             cd local && make -j2 $(cat targets) >/dev/null && {DIGEST}"
+        );
+        cluster.sh(1, &as_user(&prepare)).map(|expected| Self { dir, expected })
+    }
+
+    pub(crate) fn build(self, cluster: &Cluster, options: &str) -> Result<Build> {
+        let Self { dir, expected } = self;
+        let script = format!("make -j3 $(cat targets) >/dev/null && {DIGEST}");
+        let words = format!("{options} --cwd {dir}/project -- sh -c '{script}'");
+        let job = cluster.run(1, &words)?;
+        cluster.find(1, job, "make").map(|_| Build { job, expected })
+    }
+}
+
 /// A parallel build in a job.
 pub(crate) struct Build {
     pub(crate) job: u32,
@@ -106,25 +137,16 @@ pub(crate) struct Build {
 impl Build {
     /// Starts it on node1 as a portable job.
     pub(crate) fn start(cluster: &Cluster) -> Result<Self> {
-        Self::start_in(cluster, SHARED, "--portable", 40)
+        Project::shared(cluster)?.build(cluster, "--portable")
     }
 
     pub(crate) fn start_in(
         cluster: &Cluster,
         dir: &str,
         options: &str,
-        files: u32,
+        seconds: u32,
     ) -> Result<Self> {
-        const DIGEST: &str = "sha256sum $(sort targets) | sha256sum";
-        let prepare = format!(
-            "cd {dir} && {PROGRAMS}/project project {files} && cp -a project local && \
-             cd local && make -j2 $(cat targets) >/dev/null && {DIGEST}"
-        );
-        let expected = cluster.sh(1, &as_user(&prepare))?;
-        let script = format!("make -j3 $(cat targets) >/dev/null && {DIGEST}");
-        let words = format!("{options} --cwd {dir}/project -- sh -c '{script}'");
-        let job = cluster.run(1, &words)?;
-        cluster.find(1, job, "make").map(|_| Self { job, expected })
+        Project::create(cluster, dir, seconds)?.build(cluster, options)
     }
 
     /// Waits for its end, and checks its result and that its home has moved.
