@@ -151,6 +151,8 @@ fn service(cluster: &mut Cluster) -> Result<()> {
     let file = cluster.sh(1, "cat shop.toml && rm shop.toml shop.env")?;
     let is_changed = file.contains("memory") && !file.contains("LANG");
     ensure!(is_changed && !file.contains("s3cr3t"), "the service has these settings: {file}");
+    let whole = cluster.sh(1, "clusterctl service show shop --file --secrets")?;
+    ensure!(whole.contains("s3cr3t"), "after the update, the password is missing: {whole}");
     restore_backup(cluster)?;
     cluster.sh(1, "clusterctl service remove shop && clusterctl volume remove shop")?;
     let remove = "rm -rf /backup /var/lib/holon-volumes/shop.img";
@@ -198,6 +200,13 @@ fn set_address(cluster: &mut Cluster) -> Result<()> {
     };
     // The guide says to repeat the command if nodes are still down.
     tell().or_else(|_| tell())?;
+    // Nobody has edited a nodes.toml, or told node1 its own address.
+    let is_listed = "cd /var/lib/holon && \
+                     for n in 1 2 3; do grep -qF 198.51.100.$n: nodes.json || exit; done";
+    for node in 1..=3 {
+        let what = format!("the new addresses in the list of node{node}");
+        eventually(&what, 2 * SOON, || Ok(cluster.sh(node, is_listed).ok()))?;
+    }
     for node in 1..=3 {
         cluster.sh(
             node,
