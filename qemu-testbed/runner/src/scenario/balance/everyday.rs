@@ -29,7 +29,8 @@ pub(crate) fn all(cluster: &mut Cluster) -> Result<()> {
 fn one(cluster: &Cluster, line: &str) -> Result<bool> {
     let script = format!("seconds=2; {PRELUDE}; {line} | cksum; cat bad; echo ok");
     // The reference does not pause, and runs on node1 while the other job works elsewhere.
-    let reference = Resting::start(cluster, &format!("echo ready; :>go; {script}"))?;
+    let reference =
+        Resting::start_with(cluster, "--no-balance", &format!("echo ready; :>go; {script}"))?;
     let script = format!("echo ready; until [ -e begin ]; do sleep 0.5; done; {script}");
     let job = Resting::start(cluster, &script)?;
     job.travel("2")?;
