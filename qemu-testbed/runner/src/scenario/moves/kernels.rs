@@ -5,7 +5,7 @@ use anyhow::{ensure, Context, Result};
 use crate::build;
 use crate::support::cluster::{Cluster, PROGRAMS};
 use crate::support::homes::move_and_return;
-use crate::support::module::{reload, AWAIT_INITS};
+use crate::support::module::reload;
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, Scenario};
 use crate::support::scripts::play;
@@ -19,7 +19,7 @@ pub(crate) const ALL: &[Scenario] = &[
 /// Runs the users of task work as on a mainline kernel, which does not export `task_work_add`.
 fn task_work_fallback(cluster: &mut Cluster) -> Result<()> {
     for node in [1, 2] {
-        reload_with(cluster, node, "task_work_fallback=1")?;
+        reload(cluster, node, "modprobe holon task_work_fallback=1")?;
         // The kernel ignores a parameter that the module does not have.
         cluster.sh(node, "grep -x Y /sys/module/holon/parameters/task_work_fallback")?;
         cluster.sh(node, "grep -w task_work /proc/sys/holon/fallbacks")?;
@@ -33,13 +33,7 @@ fn task_work_fallback(cluster: &mut Cluster) -> Result<()> {
     // Tasks add work for themselves: at exit, for a new watch, and to wait for a recall.
     play(cluster, "files/coherence.py killed_mapper_loses_no_store unwanted_events_cost_nothing")?;
     // Work that was queued and never ran would keep the module in use.
-    [1, 2].into_iter().try_for_each(|node| reload_with(cluster, node, ""))
-}
-
-/// The inits of jobs that have just ended still use the module.
-fn reload_with(cluster: &Cluster, node: usize, parameters: &str) -> Result<()> {
-    cluster.sh(node, AWAIT_INITS)?;
-    reload(cluster, node, &format!("modprobe holon {parameters}"))
+    [1, 2].into_iter().try_for_each(|node| reload(cluster, node, "modprobe holon"))
 }
 
 fn mixed(cluster: &mut Cluster) -> Result<()> {
