@@ -173,6 +173,10 @@ pub(crate) struct Test {
     #[arg(long, default_value_t = 1, value_name = "N")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     pub repeat: u16,
+    /// Run this many clusters side by side [default: 2 with --all, else 1]
+    #[arg(long, value_name = "N", conflicts_with_all = ["keep", "reuse"])]
+    #[arg(value_parser = value_parser!(u8).range(1..))]
+    pub clusters: Option<u8>,
     /// Stop at the first failed scenario, and leave the last cluster running
     #[arg(long)]
     pub keep: bool,
@@ -208,6 +212,12 @@ impl Test {
     /// Whether the run continues from the recorded results.
     pub(crate) fn resumes(&self) -> bool {
         self.all || self.resume || self.shard.is_some()
+    }
+
+    /// How many clusters run at a time. One keeps little more than one core busy, since most
+    /// scenarios work on one node at a time or wait for a timeout.
+    pub(crate) fn clusters(&self) -> u8 {
+        self.clusters.unwrap_or(if self.all && !self.keep { 2 } else { 1 })
     }
 }
 

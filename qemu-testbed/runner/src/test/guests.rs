@@ -2,15 +2,18 @@
 //! replaced after a failure and checked for kernel warnings and leaks before it is taken down.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, Context, Result};
 
+use super::results::Record;
 use super::select::SOAK;
-use super::Tally;
+use super::shards;
+use super::tally::{announce, Tally};
 use crate::cli;
 use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
@@ -29,9 +32,6 @@ const SCENARIO_MAX: Duration = Duration::from_secs(20 * 60);
 const SCENARIO_MAX_SLOW: Duration = Duration::from_secs(90 * 60);
 /// How often the watchdog reads its clock.
 const POLL: Duration = Duration::from_secs(1);
-/// A scenario's pass is recorded only once its cluster has been found clean. A resumable run does
-/// that check after this long, which bounds what an interruption loses.
-const CHECKPOINT: Duration = Duration::from_secs(15 * 60);
 pub(super) const SIZE: Size = Size::USUAL;
 const UP: &str = "cluster-up";
 const CLEAN: &str = "guests-clean";
@@ -77,46 +77,93 @@ fn groups(seed: u64) -> [Group; 5] {
     ]
 }
 
+impl Group {
+    /// Splits it into groups of about the length of a shard.
+    fn parts(mut self) -> Result<Vec<Self>> {
+        let names = Vec::from_iter(self.scenarios.iter().map(|scenario| scenario.name));
+        let part = |names: Vec<_>| Self {
+            spec: self.spec,
+            scenarios: self.scenarios.drain(..names.len()).collect(),
+        };
+        Ok(shards::split(&names)?.into_iter().map(part).collect())
+    }
+}
+
 /// The scenarios that have to run, and what to do with their clusters.
 pub(super) struct Plan {
-    groups: Vec<Group>,
+    /// The groups that no cluster has taken yet.
+    groups: Mutex<VecDeque<Group>>,
+    clusters: u8,
     reuse: bool,
     /// Stop at the first failure, and leave the last cluster running.
     keep: bool,
-    is_resumable: bool,
+}
+
+/// The tally, as the threads of the clusters share it.
+type Shared<'a> = Mutex<&'a mut Tally>;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Plan {
     /// Plans one round per seed, without the scenarios that already have a result.
-    pub(super) fn new(args: &cli::Test, names: &[&str], tally: &Tally) -> Self {
+    pub(super) fn new(args: &cli::Test, names: &[&str], tally: &Tally) -> Result<Self> {
         let seeds = (0..args.repeat).map(|round| args.seed.wrapping_add(round.into()));
-        let pending = seeds.flat_map(groups).filter_map(|mut group| {
+        let mut pending = VecDeque::new();
+        for mut group in seeds.flat_map(groups) {
             let seed = Some(group.spec.seed);
             group
                 .scenarios
                 .retain(|one| names.contains(&one.name) && tally.is_pending(one.name, seed));
-            (!group.scenarios.is_empty()).then_some(group)
-        });
-        Self {
-            groups: pending.collect(),
+            // A pass is recorded only once its cluster has been found clean, so short groups bound
+            // what an interruption loses. They also give each of several clusters its share.
+            if args.resumes() || args.clusters() > 1 {
+                pending.extend(group.parts()?);
+            } else if !group.scenarios.is_empty() {
+                pending.push_back(group);
+            }
+        }
+        Ok(Self {
+            groups: Mutex::new(pending),
+            clusters: args.clusters(),
             reuse: args.reuse,
             keep: args.keep || args.reuse,
-            is_resumable: args.resumes(),
-        }
+        })
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.groups.is_empty()
+        lock(&self.groups).is_empty()
     }
 
-    pub(super) fn run(mut self, dir: &Path, tally: &mut Tally) -> Result<()> {
+    /// The first cluster has the directory `dir`, and the others `dir-2` and so on.
+    pub(super) fn run(self, dir: &Path, tally: &mut Tally) -> Result<()> {
+        let tally = Mutex::new(tally);
+        let work = |dir: &Path| self.work(dir, &tally).inspect_err(|_| lock(&tally).stop());
+        thread::scope(|scope| {
+            let spawn = |number| scope.spawn(move || work(&numbered(dir, number)));
+            let others = Vec::from_iter((2..=self.clusters).map(spawn));
+            work(dir)?;
+            let panicked = |_| Err(anyhow!("the thread of a cluster panicked"));
+            others.into_iter().try_for_each(|other| other.join().unwrap_or_else(panicked))
+        })
+    }
+
+    fn next_group(&self) -> Option<Group> {
+        lock(&self.groups).pop_front()
+    }
+
+    /// Takes groups until none is left, with one cluster at a time.
+    fn work(&self, dir: &Path, tally: &Shared) -> Result<()> {
         let mut kept = None;
-        for mut group in std::mem::take(&mut self.groups) {
-            while !group.scenarios.is_empty() && tally.may_continue() {
+        while let Some(mut group) = self.next_group() {
+            while !group.scenarios.is_empty() && lock(tally).may_continue() {
                 kept = None;
                 let spec = Spec { balance: group.scenarios[0].balance, ..group.spec };
                 let Some(mut cluster) = self.start(dir, spec, tally)? else { break };
-                let passed = self.run_on(dir, &mut cluster, &mut group, tally)?;
+                let records = run_on(dir, &mut cluster, &mut group, tally);
+                let passed = records.iter().all(|record| record.failures.is_empty());
+                lock(tally).confirm(records)?;
                 if !passed {
                     evidence::save(Some(&cluster), dir);
                 }
@@ -125,17 +172,17 @@ impl Plan {
                     continue;
                 }
                 if !passed {
-                    tally.stop();
+                    lock(tally).stop();
                 }
                 kept = Some((cluster, passed));
             }
-            tally.leave_out(group.scenarios.len());
+            lock(tally).leave_out(group.scenarios.len());
         }
         kept.map_or(Ok(()), |(cluster, passed)| leave_running(cluster, passed))
     }
 
     /// Provides a cluster. If that fails, it counts as a failed test.
-    fn start(&self, dir: &Path, spec: Spec, tally: &mut Tally) -> Result<Option<Cluster>> {
+    fn start(&self, dir: &Path, spec: Spec, tally: &Shared) -> Result<Option<Cluster>> {
         let started = Instant::now();
         let start = || {
             let running = if self.reuse { reuse::running(dir, spec)? } else { None };
@@ -152,43 +199,44 @@ impl Plan {
             Ok(cluster) => (Some(cluster), Ok(())),
             Err(error) => (None, Err(error)),
         };
+        let mut tally = lock(tally);
         if cluster.is_none() && self.keep {
             tally.stop();
         }
         tally.note(UP, Some(spec.seed), started, result)?;
         Ok(cluster)
     }
+}
 
-    /// Runs scenarios of the group until one fails or it is time to stop. Returns whether they all
-    /// passed and the cluster is clean.
-    fn run_on(
-        &self,
-        dir: &Path,
-        cluster: &mut Cluster,
-        group: &mut Group,
-        tally: &mut Tally,
-    ) -> Result<bool> {
-        let (began, Spec { seed, payload, .. }) = (Instant::now(), group.spec);
-        let mut note = |tally: &mut Tally, name, run: &dyn Fn(&mut Cluster) -> Result<()>| {
-            let started = Instant::now();
-            let result = run(cluster);
-            let passed = result.is_ok();
-            tally.note(name, Some(seed), started, result).map(|()| passed)
-        };
-        while let Some(scenario) = group.scenarios.pop_front() {
-            if !note(tally, scenario.name, &|cluster| watched(dir, cluster, scenario))? {
-                return Ok(false);
-            }
-            if !tally.may_continue() || (self.is_resumable && began.elapsed() > CHECKPOINT) {
-                break;
-            }
+fn numbered(dir: &Path, number: u8) -> PathBuf {
+    let mut name = dir.file_name().unwrap_or_default().to_owned();
+    name.push(format!("-{number}"));
+    dir.with_file_name(name)
+}
+
+/// Runs scenarios of the group until one fails or it is time to stop. If none has failed, it also
+/// checks that the cluster is clean.
+fn run_on(dir: &Path, cluster: &mut Cluster, group: &mut Group, tally: &Shared) -> Vec<Record> {
+    let Spec { seed, payload, .. } = group.spec;
+    let mut records = Vec::new();
+    let mut passes = |name, run: &dyn Fn(&mut Cluster) -> Result<()>| {
+        let started = Instant::now();
+        let result = run(cluster);
+        let passed = result.is_ok();
+        records.push(announce(name, Some(seed), started, result));
+        passed
+    };
+    while let Some(scenario) = group.scenarios.pop_front() {
+        if !passes(scenario.name, &|cluster| watched(dir, cluster, scenario)) {
+            return records;
         }
-        // Plain machines have no module left to unload.
-        let check = if payload == Payload::Plain { checks::consoles } else { checks::clean };
-        let is_clean = note(tally, CLEAN, &check)?;
-        tally.save()?;
-        Ok(is_clean)
+        if !lock(tally).may_continue() {
+            break;
+        }
     }
+    // Plain machines have no module left to unload.
+    passes(CLEAN, &if payload == Payload::Plain { checks::consoles } else { checks::clean });
+    records
 }
 
 fn leave_running(mut cluster: Cluster, passed: bool) -> Result<()> {
@@ -245,13 +293,30 @@ mod tests {
     use crate::cli::{Cli, Command};
     use crate::test::tally::History;
 
-    #[test]
-    fn each_round_has_the_next_seed_and_only_the_clusters_that_it_needs() {
-        let cli = Cli::parse_from(["testbed", "test", "--repeat", "2", "--seed", "7"]);
+    fn plan(line: &str, names: &[&str]) -> Plan {
+        let cli = Cli::parse_from(format!("testbed test {line}").split_whitespace());
         let Command::Test(args) = cli.command else { panic!("{cli:?}") };
         let tally = Tally::new(None, History::Mention, &[], None).expect("started");
-        let plan = Plan::new(&args, &["unit", "drain", "reboot", "wireguard"], &tally);
-        let groups = plan.groups.iter().map(|group| (group.spec.seed, group.scenarios.len()));
+        Plan::new(&args, names, &tally).expect("planned")
+    }
+
+    #[test]
+    fn each_round_has_the_next_seed_and_only_the_clusters_that_it_needs() {
+        let plan = plan("--repeat 2 --seed 7", &["unit", "drain", "reboot", "wireguard"]);
+        let groups = std::iter::from_fn(|| plan.next_group());
+        let groups = groups.map(|group| (group.spec.seed, group.scenarios.len()));
         assert_eq!(groups.collect::<Vec<_>>(), [(7, 2), (7, 1), (8, 2), (8, 1)]);
+    }
+
+    #[test]
+    fn two_clusters_share_the_full_set_in_parts() {
+        let names = crate::test::select::full_set();
+        let both = plan("--all", &names);
+        let parts = Vec::from_iter(std::iter::from_fn(|| both.next_group()));
+        assert!(parts.len() > 2 * groups(1).len());
+        let planned = parts.iter().flat_map(|part| &part.scenarios).map(|one| one.name);
+        assert_eq!(planned.collect::<Vec<_>>(), names);
+        assert_eq!((both.clusters, plan("--all --keep", &names).clusters), (2, 1));
+        assert_eq!(numbered(Path::new("target/testbed/"), 2), Path::new("target/testbed-2"));
     }
 }

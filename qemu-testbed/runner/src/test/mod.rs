@@ -37,7 +37,7 @@ pub(crate) fn run(dir: &Path, args: &cli::Test, consent: Consent) -> Result<Exit
     soak::set(args.soak);
     let names = select(args, image::kernel())?;
     let mut tally = tally(args, &names)?;
-    let plan = guests::Plan::new(args, &names, &tally);
+    let plan = guests::Plan::new(args, &names, &tally)?;
     let needs_guests = !plan.is_empty();
     if needs_guests {
         host::prepare(consent)?;

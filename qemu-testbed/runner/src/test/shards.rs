@@ -71,9 +71,14 @@ impl Durations {
     }
 }
 
+/// Splits `names` into runs that each take about as long as a shard.
+pub(super) fn split<'a>(names: &[&'a str]) -> Result<Vec<Vec<&'a str>>> {
+    Ok(Durations::load()?.split(names))
+}
+
 /// The scenarios of one shard, counted from 1.
 pub(super) fn shard<'a>(number: usize, names: &[&'a str]) -> Result<Vec<&'a str>> {
-    let shards = Durations::load()?.split(names);
+    let shards = split(names)?;
     let count = shards.len();
     let shard = number.checked_sub(1).and_then(|index| shards.into_iter().nth(index));
     let shard = shard.with_context(|| format!("there is no shard {number}; use 1 to {count}"))?;

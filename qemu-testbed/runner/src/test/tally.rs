@@ -101,14 +101,7 @@ impl Tally {
         started: Instant,
         result: Result<()>,
     ) -> Result<()> {
-        let seconds = started.elapsed().as_secs_f64();
-        let failures = Vec::from_iter(result.err().map(|error| format!("{error:#}")));
-        match failures.first() {
-            None => println!("test {name} ... ok ({seconds:.1} s)"),
-            Some(error) => println!("test {name} ... FAILED ({seconds:.1} s)\n{error}"),
-        }
-        let passed = usize::from(failures.is_empty());
-        self.add(Record { name: name.to_owned(), seed, passed, failures, seconds })
+        self.add(announce(name, seed, started, result))
     }
 
     /// Counts a result. A failure is recorded at once, a pass at the next [`Self::save`].
@@ -119,6 +112,12 @@ impl Tally {
             self.save()?;
         }
         Ok(())
+    }
+
+    /// Counts and records the results of a cluster that has failed or has been found clean.
+    pub(super) fn confirm(&mut self, records: Vec<Record>) -> Result<()> {
+        self.records.extend(records);
+        self.save()
     }
 
     /// Records the results so far, unless the source has changed since the run began.
@@ -192,6 +191,23 @@ impl Tally {
         let (passed, failed) = self.totals();
         println!("{passed} passed, {failed} failed");
     }
+}
+
+/// Prints the result of a test that has just finished.
+pub(super) fn announce(
+    name: &str,
+    seed: Option<u64>,
+    started: Instant,
+    result: Result<()>,
+) -> Record {
+    let seconds = started.elapsed().as_secs_f64();
+    let failures = Vec::from_iter(result.err().map(|error| format!("{error:#}")));
+    match failures.first() {
+        None => println!("test {name} ... ok ({seconds:.1} s)"),
+        Some(error) => println!("test {name} ... FAILED ({seconds:.1} s)\n{error}"),
+    }
+    let passed = usize::from(failures.is_empty());
+    Record { name: name.to_owned(), seed, passed, failures, seconds }
 }
 
 #[cfg(test)]
