@@ -50,7 +50,7 @@ guide_commands! {
     "install": UPDATE = "apt update";
     "install": KERNEL = "apt install -t trixie-backports linux-image-amd64 linux-headers-amd64";
     "install": REBOOT = "reboot";
-    "install": INSTALL = "apt install ./*.deb";
+    "install": INSTALL = "apt install --no-install-recommends ./*.deb";
     "install": DKMS_STATUS = "dkms status holon";
     "install": CHECK = "holond check";
     "install": CHECK_TOKEN = "holond check --token";
@@ -64,7 +64,7 @@ guide_commands! {
     "maintenance": DRAIN = "clusterctl drain $(hostname)";
     "maintenance": STOP = "systemctl stop holond";
     "maintenance": UNLOAD = "rmmod holon";
-    "maintenance": REINSTALL = "apt install --reinstall ./*.deb";
+    "maintenance": REINSTALL = "apt install --reinstall --no-install-recommends ./*.deb";
     "maintenance": START = "systemctl start holond";
     "maintenance": UNCORDON = "clusterctl uncordon $(hostname)";
     "admin": CREATE_TOKEN = "clusterctl token create";
@@ -173,6 +173,8 @@ fn form(cluster: &Cluster) -> Result<()> {
     let token = cluster.sh(2, CREATE_TOKEN)?;
     cluster.sh(3, &format!("echo {token} | {CHECK_TOKEN}"))?;
     cluster.sh(3, &JOIN.replace("TOKEN", &token))?;
+        // Volumes need these.
+        cluster.sh(node, "command -v drbdadm && command -v mkfs.ext4")?;
     on_nodes(&[1, 2, 3], |node| {
         is_healthy(cluster, node, 3)?;
         cluster.sh(node, &format!("{ADD_USER} && {STATUS} && {CHECK}"))?;

@@ -17,7 +17,7 @@ use crate::place;
 
 /// The start of each example that a scenario runs in another form, and a part of its source.
 const EQUIVALENTS: &[(&str, &str)] = &[
-    ("apt install postgresql-17 drbd-utils", r#"unpack_on(cluster, node, "postgresql-17")"#),
+    ("apt install postgresql-17", r#"unpack_on(cluster, node, "postgresql-17")"#),
     ("apt install ./clusterctl_*.deb", "dpkg --purge holond"),
     ("clusterctl key add --store", r#""vault", "--store "#),
     ("clusterctl run -d --may-leave --name", "--may-leave --cwd"),

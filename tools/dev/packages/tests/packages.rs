@@ -179,7 +179,7 @@ fn packages_of_one_version_belong_together() {
     }
     let depends = field("holond", "Depends");
     let module = format!("holon-dkms (= {VERSION}) | holon-module (= {VERSION})");
-    for wanted in [module.as_str(), "wireguard-tools", "libc6 (>="] {
+    for wanted in [module.as_str(), "wireguard-tools", "drbd-utils", "e2fsprogs", "libc6 (>="] {
         assert!(depends.contains(wanted), "{depends}");
     }
     assert!(field("holon-dkms", "Depends").contains("dkms"));
@@ -199,6 +199,8 @@ fn guests_get_the_same_tools_not_compressed() {
         let bytes = std::fs::read(path).expect("a package");
         assert!(bytes.windows(9).any(|part| part == b"data.tar "), "{name} is compressed");
         assert_eq!(without_licences(path), without_licences(&made().packages[name]));
+        // Guests install it with dpkg, which fetches nothing.
+        assert!(!dpkg_deb(&["-f"], path).contains("drbd-utils"), "{name}");
     }
 }
 
@@ -273,5 +275,75 @@ fn a_removal_locks_nobody_out() {
         let target = std::fs::read_link(with_directory.path().join(&shell[1..])).expect("a link");
         let expected = if shell.ends_with("/bash") { "/bin/bash" } else { "/bin/sh" };
         assert_eq!(target, Path::new(expected));
+    }
+}
+
+/// Files that may be a user's only copy, below `var`.
+const USERS_DATA: [&str; 8] = [
+    "lib/holon-replaced/1000/1798826564120/files/notes.txt",
+    "lib/holon-volumes/redis",
+    "lib/holon/carried/45-20270101000000000/cd5538f9/result",
+    "lib/holon/checkpoints/7.0.1.42",
+    "lib/holon/former-1/carried/3-20270101000000000/cd5538f9/result",
+    "lib/holon/temporary/1000/tmp.tar",
+    "log/holon/former-1/job-3.out",
+    "log/holon/job-45.out",
+];
+
+/// Runs the script that follows a removal of holond, in a root with Holon's own files and these.
+/// Returns the root and what the script has printed.
+fn after_postrm(action: &str, data: &[&str]) -> (TempDir, String) {
+    let root = TempDir::new().expect("a directory");
+    let write = |path: &str, text: &str| {
+        let path = root.path().join(path);
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("created");
+        std::fs::write(path, text).expect("written");
+    };
+    write("etc/holon/nodes.toml", "own");
+    for name in ["wireguard.key", "log/journal", "former-1/wireguard.key", "former-2/jobs.json"] {
+        write(&format!("var/lib/holon/{name}"), "own");
+    }
+    write("var/log/holon/job-1.out", "");
+    for path in data {
+        write(&format!("var/{path}"), path);
+    }
+    let mut script = Command::new("sh");
+    script.arg(contents::debian(&repo()).join("holond.postrm")).arg(action);
+    let output = script.env("DPKG_ROOT", root.path()).output().expect("sh runs");
+    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+    (root, String::from_utf8(output.stdout).expect("text"))
+}
+
+/// The sorted lines that `find` prints in a directory.
+fn find(dir: &Path, args: &[&str]) -> Vec<String> {
+    let output = Command::new("find").current_dir(dir).args(args).output().expect("find runs");
+    let text = String::from_utf8(output.stdout).expect("text");
+    let mut lines: Vec<_> = text.lines().map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+#[test]
+fn a_purge_keeps_only_the_data_of_users() {
+    let (root, said) = after_postrm("purge", &USERS_DATA);
+    let contents = find(root.path(), &["-type", "f", "-exec", "awk", "1", "{}", "+"]);
+    assert_eq!(contents, USERS_DATA);
+    assert_eq!(said.matches("holond: kept ").count(), 4, "{said}");
+    // `clusterctl init` accepts nothing else there.
+    for dir in ["var/lib/holon", "var/log/holon"] {
+        let names = find(&root.path().join(dir), &["-mindepth", "1", "-maxdepth", "1"]);
+        assert!(names.iter().all(|name| name.starts_with("./former-")), "{names:?}");
+    }
+
+    let (root, said) = after_postrm("purge", &[]);
+    assert_eq!((find(root.path(), &["-name", "*holon*"]), said), (Vec::new(), String::new()));
+}
+
+#[test]
+fn a_removal_or_an_upgrade_keeps_everything() {
+    for action in ["remove", "upgrade"] {
+        let (root, _) = after_postrm(action, &USERS_DATA);
+        assert_eq!(find(root.path(), &["-type", "f"]).len(), USERS_DATA.len() + 6, "{action}");
+        assert!(USERS_DATA.iter().all(|path| root.path().join("var").join(path).exists()));
     }
 }
