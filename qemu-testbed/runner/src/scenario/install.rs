@@ -74,6 +74,12 @@ guide_commands! {
     "admin": PURGE = "apt purge holond clusterctl";
 }
 
+/// For `Scenario::prepared_by`.
+pub(crate) fn build_inputs() -> Result<()> {
+    let (packages, root) = (build::for_users()?, disk::ensure_plain()?.root);
+    Modules::of(&packages, &root.key)?.compile(&disk::ensure_upgraded_plain()?.root)
+}
+
 /// Three plain machines become a cluster. One gets a newer kernel, all reboot, one installs the
 /// packages again, and after the removal nothing of Holon is left.
 pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
@@ -109,6 +115,9 @@ pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
     step("remove Holon", || {
         let removal = cluster.capture(1, REMOVE_NODE)?;
         ensure!(!removal.status.success(), "holond was removed from the home of a running job");
+        let said = [removal.stdout, removal.stderr].concat();
+        let said = String::from_utf8_lossy(&said);
+        ensure!(said.contains(&format!("job {job} of anna")), "the removal said: {said}");
         cluster.alive(1, &id)?;
         end_job(cluster, job)?;
         cluster.sh(1, DISMISS)?;
@@ -164,6 +173,8 @@ fn form(cluster: &Cluster) -> Result<()> {
     on_nodes(&[1, 2, 3], |node| {
         // Without a nodes.toml, systemd skips the unit.
         cluster.sh(node, &format!("{START} && ! systemctl is-active holond"))?;
+        // Volumes need these.
+        cluster.sh(node, "command -v drbdadm && command -v mkfs.ext4")?;
         cluster.sh(node, CHECK).map(drop)
     })?;
     let output = cluster.sh(1, &format!("{INIT} --timescale 4"))?;
@@ -173,8 +184,6 @@ fn form(cluster: &Cluster) -> Result<()> {
     let token = cluster.sh(2, CREATE_TOKEN)?;
     cluster.sh(3, &format!("echo {token} | {CHECK_TOKEN}"))?;
     cluster.sh(3, &JOIN.replace("TOKEN", &token))?;
-        // Volumes need these.
-        cluster.sh(node, "command -v drbdadm && command -v mkfs.ext4")?;
     on_nodes(&[1, 2, 3], |node| {
         is_healthy(cluster, node, 3)?;
         cluster.sh(node, &format!("{ADD_USER} && {STATUS} && {CHECK}"))?;

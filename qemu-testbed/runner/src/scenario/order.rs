@@ -34,7 +34,8 @@ pub(crate) const MIXED: &[Scenario] = &[
 ];
 
 /// Scenarios for plain Debian machines, on which they install and remove Holon themselves.
-pub(crate) const PLAIN: &[Scenario] = &[long("install", install::and_remove)];
+pub(crate) const PLAIN: &[Scenario] =
+    &[long("install", install::and_remove).prepared_by(install::build_inputs)];
 
 /// Scenarios for the usual, unencrypted cluster, in the order in which they run.
 pub(crate) fn unencrypted() -> impl Iterator<Item = &'static Scenario> {

@@ -1,4 +1,4 @@
-//! Keeps the modules that DKMS has built in a guest, so that each is compiled only once.
+//! Keeps the modules that were built from `holon-dkms`, so that each is compiled only once.
 //!
 //! Under emulation that takes most of the time of `install`. A guest that is given a module still
 //! runs DKMS, which checks the kernel, and signs and installs the module.
@@ -10,14 +10,29 @@ use std::process::Command;
 use anyhow::{ensure, Context, Result};
 
 use super::cluster::Cluster;
+use crate::image::root::Root;
 use crate::place::{self, Key};
-use crate::{process, ui};
+use crate::ui::{self, Step};
+use crate::{host, process};
 
 /// The directory of the given modules in a guest.
 const GIVEN: &str = "/root/modules";
 
+/// Runs the build command of `dkms.conf` in its own mount namespace, and leaves the root unchanged.
+/// The arguments are the root, the package, the kernel and the file for the module.
+const COMPILE: &str = r#"
+mount -t proc proc "$1/proc"
+mount -t tmpfs tmp "$1/tmp"
+mount --rbind /dev "$1/dev"
+dpkg-deb -x "$2" "$1/tmp/package"
+env -i PATH=/usr/sbin:/usr/bin "kernel_source_dir=/lib/modules/$3/build" \
+    chroot "$1" bash -ec 'cd /tmp/package/usr/src/holon-*; . ./dkms.conf; $MAKE' >&2
+cp "$1"/tmp/package/usr/src/holon-*/built/holon.ko "$4"
+"#;
+
 /// The cached modules of one `holon-dkms`.
 pub(crate) struct Modules {
+    package: PathBuf,
     dir: PathBuf,
 }
 
@@ -32,7 +47,7 @@ impl Modules {
         let key = Key::default().add(root).add(sources).finish();
         let dir = place::cache()?.join(format!("dkms-{key}"));
         fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
-        Ok(Self { dir })
+        Ok(Self { package: package.clone(), dir })
     }
 
     fn path(&self, kernel: &str) -> PathBuf {
@@ -41,6 +56,23 @@ impl Modules {
 
     pub(crate) fn has(&self, kernel: &str) -> bool {
         self.path(kernel).exists()
+    }
+
+    /// Builds the module for the kernel of a root on the host, which is much faster than a guest.
+    pub(crate) fn compile(&self, root: &Root) -> Result<()> {
+        if self.has(&root.kernel) {
+            return Ok(());
+        }
+        host::require_root("building the module in the guest root")?;
+        let step = Step::start(format!("compile holon-dkms for Linux {}", root.kernel));
+        let part = tempfile::NamedTempFile::new_in(&self.dir)?;
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "--propagation", "private", "sh", "-euc", COMPILE, "sh"]);
+        command.arg(&root.path).arg(&self.package).arg(&root.kernel).arg(part.path());
+        process::output(&mut command)?;
+        part.persist(self.path(&root.kernel))?;
+        step.done();
+        Ok(())
     }
 
     /// Makes DKMS on a node copy the module for this kernel, if it has been built before.
