@@ -2,7 +2,7 @@
 
 docs/internals/testing.md describes the runs. The counts go to standard output and the
 problems to standard error. Each result is also appended to /var/tmp/compare.log as soon as it is
-known.
+known. That file is lost with the cluster, so each problem comes with its last lines.
 """
 
 import argparse
@@ -14,7 +14,7 @@ import threading
 import time
 import tomllib
 import traceback
-from collections import Counter
+from collections import Counter, deque
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -31,6 +31,7 @@ MOVES_MIN, REFUSALS_MAX = 4, 60
 # After this many refusals in a row, a test has probably left state behind that cannot move.
 REFUSALS_PER_WORKER = 4
 HOME_SHARE_PER_MOVE = 1 / 10
+CONTEXT_LINES, CONTEXT_WIDTH = 8, 300
 
 
 class Run:
@@ -44,6 +45,13 @@ class Run:
         self.moves, self.node = 0, HOME
         self.refusals: Counter[str] = Counter()
         self.recent_refusals: list[str] = []
+        self.recent_lines: deque[str] = deque(maxlen=CONTEXT_LINES)
+        self.running = "no test"
+
+    def log(self, text: str) -> None:
+        line = f"{time.strftime('%T')} {self.name} {text}"
+        self.recent_lines.append(line[:CONTEXT_WIDTH])
+        self.args.log.write(f"{line}\n")
 
     def select(self, tests: list[str]) -> list[str]:
         part, parts = map(int, self.args.part.split("/"))
@@ -73,7 +81,9 @@ class Run:
     def test(self, worker: Worker, test: str) -> bool:
         """Returns whether the worker is still usable."""
         began_away, began, moves = worker.is_away(), time.monotonic(), self.moves
+        self.running = test
         outcome, details = worker.run(test)
+        self.running = f"no test, after {test}"
         ended_away = worker.is_away()
         if outcome != "pass" and self.name != "outside":
             places = [("at home", "away")[it] for it in (began_away, ended_away)]
@@ -83,16 +93,17 @@ class Run:
         if self.name != "outside":
             self.report(verdict.compare(self.name, [result], self.outside, self.args.differences))
         self.results.append(result)
-        print(self.name, f"{time.monotonic() - began:.2f}", tuple(result), file=self.args.log)
+        self.log(f"{time.monotonic() - began:.2f} {tuple(result)}")
         return outcome not in ("hang", "crash")
 
     def move(self, worker: JobWorker, node: str) -> bool:
+        first = self.running
         try:
             refusal = worker.move(node)
         except MoveError as error:
             refusal = str(error)
-            self.report([refusal])
-        print(self.name, "move", node, repr(refusal), file=self.args.log)
+            self.report([f"{refusal}The move began in {first}, and ended in {self.running}."])
+        self.log(f"move {node} {refusal!r}")
         if refusal is None:
             self.moves += 1
             self.recent_refusals = []
@@ -159,7 +170,8 @@ class Run:
     def report(self, problems: list[str]) -> None:
         """Prints them at once, because a scenario that takes too long is ended by a power cut."""
         for problem in problems:
-            print(f"{self.name}: {problem}\n", file=sys.stderr, flush=True)
+            context = "\n  ".join(["The log ends with:", *self.recent_lines])
+            print(f"{self.name}: {problem}\n{context}\n", file=sys.stderr, flush=True)
             self.has_failed = True
 
     def check(self) -> list[str]:

@@ -15,8 +15,10 @@ use crate::{place, ui};
 pub(crate) const ALL: &[Scenario] = &[
     long("compare-terminals", |cluster| cpython(cluster, TERMINALS, "1/1")),
     long("compare-files", |cluster| cpython(cluster, FILES, "1/1")),
-    long("compare-directories", |cluster| cpython(cluster, DIRECTORIES, "1/1")),
-    long("compare-os", |cluster| cpython(cluster, "test_os", "1/1")),
+    long("compare-directories-1", |cluster| cpython(cluster, "test_shutil test_posixpath", "1/1")),
+    long("compare-directories-2", |cluster| cpython(cluster, "test_tempfile test_glob", "1/1")),
+    long("compare-os-1", |cluster| cpython(cluster, "test_os", "1/2")),
+    long("compare-os-2", |cluster| cpython(cluster, "test_os", "2/2")),
     long("compare-signals", |cluster| cpython(cluster, "test_signal", "1/1")),
     long("compare-subprocess-1", |cluster| cpython(cluster, SUBPROCESS, "1/3")),
     long("compare-subprocess-2", |cluster| cpython(cluster, SUBPROCESS, "2/3")),
@@ -33,7 +35,6 @@ pub(crate) const ALL: &[Scenario] = &[
 const TERMINALS: &str = "test_pty test_tty test_termios test_ioctl test_openpty";
 const FILES: &str = "test_fileio test_file test_stat test_fcntl test_mmap test_unicode_file \
     test_posix test_resource";
-const DIRECTORIES: &str = "test_shutil test_tempfile test_glob test_posixpath";
 const SUBPROCESS: &str = "test_subprocess test_popen";
 const POLLING: &str = "test_select test_poll test_epoll test_selectors _test_eintr";
 
