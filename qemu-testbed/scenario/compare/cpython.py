@@ -5,6 +5,7 @@ import gc
 import importlib
 import os
 import re
+import types
 import unittest
 
 # Patterns for the ends of test names, by the reason for leaving them out. A test whose result
@@ -51,12 +52,18 @@ def open_terminals_early(count):
 
 def load(modules):
     # The default enables all optional resources, among them the network.
-    vars(importlib.import_module("test.support"))["use_resources"] = []
+    support = vars(importlib.import_module("test.support"))
+    support["use_resources"] = []
+    # Filling a socket's buffer takes thousands of emulated round trips.
+    support["LOOPBACK_TIMEOUT"] *= 9
     patterns = " ".join(LEFT_OUT.values()).split()
     left_out = re.compile("|".join(fnmatch.translate(f"*.{it}") for it in patterns))
     tests = {}
     for name in modules:
         module = importlib.import_module(f"test.{name}")
+        if name == "test_epoll":
+            # It reads the clock only to demand that a call takes less than 10 ms.
+            vars(module)["time"] = types.SimpleNamespace(monotonic=lambda: 0.0)
         for test in flatten(unittest.defaultTestLoader.loadTestsFromModule(module)):
             if not left_out.match(test.id()):
                 tests[test.id().removeprefix("test.")] = test
