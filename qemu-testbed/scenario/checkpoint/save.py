@@ -141,7 +141,11 @@ def full_disk() -> None:
     sh(f"mkfs.ext4 -qF {image} 12M")
     job = run()
     # On ext4, the memory bypasses the page cache.
-    for source in ("-t tmpfs -o size=4m tmpfs", image):
+    sources = ["-t tmpfs -o size=4m tmpfs", str(image)]
+    if not os.path.exists("/dev/loop-control"):
+        print("skipping the full ext4, because this kernel has no loop devices", file=sys.stderr)
+        sources.pop()
+    for source in sources:
         sh(f"mount -m {source} {small} && chown user {small}")
         try:
             for option in ("", "--stop"):
