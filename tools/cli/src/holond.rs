@@ -63,9 +63,9 @@ pub enum Command {
     },
     /// Tell this node the new addresses of the others, after all have moved to another network
     ///
-    /// First change `addr` in the nodes.toml of each node, and restart holond there. Then run this
-    /// command on one of them. It restarts holond, which passes the addresses on as soon as it has
-    /// a quorum. A cluster whose nodes are listed by hand does not need it.
+    /// Run it on one node. It restarts holond, which passes the addresses on as soon as it has a
+    /// quorum. Each node finds its own new address, so `addr` in its nodes.toml needs a change only
+    /// if the node is behind NAT. If the nodes are listed by hand, change that list instead.
     SetAddress {
         /// A node and its IP address. Without a port, the port stays the same
         #[arg(value_name = "NODE=ADDR[:PORT]", required = true)]
