@@ -49,11 +49,12 @@ void kpi_address_synchronize(void);
 void kpi_address_unload(void);
 u64 kpi_address_packets(enum kpi_packet_fate fate); /* in net/address_relay.c */
 void kpi_address_announce(struct kpi_address *address);
-void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *out);
 bool kpi_address_backlog_can_move(const struct kpi_address *address); /* in net/inet_listener.c */
-bool kpi_address_has_sent_cookies(const struct kpi_address *address);
 void kpi_address_purge(const struct kpi_address *address);
 bool kpi_address_has(const struct kpi_address *address, struct kpi_file *file);
+/* These two are in net/address_sockets.c. */
+void kpi_address_backlog(const struct kpi_address *address, struct kpi_backlog *out);
+bool kpi_address_has_sent_cookies(const struct kpi_address *address);
 /* In net/address_strays.c. */
 bool kpi_address_has_strays(const struct kpi_address *address, struct task_struct *root);
 bool kpi_job_has_others(struct task_struct *root); /* in task/job_namespaces.c */

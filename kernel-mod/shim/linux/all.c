@@ -94,6 +94,7 @@
 #include "net/address.c"
 #include "net/address_plug.c"
 #include "net/address_relay.c"
+#include "net/address_sockets.c"
 #include "net/address_strays.c"
 #include "net/inet_datagrams.c"
 #include "net/inet_dump.c"

@@ -79,18 +79,6 @@ bool holon_net_has_plug(const struct net *net); /* does not sleep */
 /* Closes the namespace's gate permanently, if it has one. Usable from any context. */
 void holon_address_fence(const struct net *net);
 struct net *holon_task_get_net(struct task_struct *init); /* NULL if it has exited */
-/*
- * Takes a reference to each TCP connection of the namespace for which `wanted` holds, as far as
- * there is room, and returns how many there are. `wanted` also gets request and timewait sockets.
- */
-u32 holon_tcp_collect(struct net *net, bool (*wanted)(const struct sock *), struct sock **out,
-		      u32 room);
-/* Likewise, for a frozen job, in which no more can appear. */
-int holon_tcp_list(struct net *net, bool (*wanted)(const struct sock *), struct holon_socks *out);
-void holon_socks_put(struct holon_socks *list);
-bool holon_tcp_is_sending_orphan(const struct sock *sk); /* closed, but has more to send */
-bool holon_tcp_is_handshake(const struct sock *sk);
-bool holon_tcp_is_unaccepted(const struct sock *sk);
 
 /* address_plug.c */
 struct holon_plug {
@@ -132,6 +120,21 @@ void holon_relay_count(const struct sk_buff *skb, enum kpi_packet_fate fate);
 void holon_relay_take(struct holon_relay *relay, struct sk_buff *skb, bool keeps);
 /* Whether a packet can pass a gate that is not closed. If not, it is consumed. */
 bool holon_relay_passes(struct holon_relay *relay, struct sk_buff *skb, bool must_wait);
+
+/* address_sockets.c */
+/*
+ * Takes a reference to each TCP connection of the namespace for which `wanted` holds, as far as
+ * there is room, and returns how many there are. `wanted` also gets request and timewait sockets.
+ */
+u32 holon_tcp_collect(struct net *net, bool (*wanted)(const struct sock *), struct sock **out,
+		      u32 room);
+/* Likewise, for a frozen job, in which no more can appear. */
+int holon_tcp_list(struct net *net, bool (*wanted)(const struct sock *), struct holon_socks *out);
+void holon_socks_put(struct holon_socks *list);
+bool holon_tcp_is_sending_orphan(const struct sock *sk); /* closed, but has more to send */
+bool holon_tcp_is_handshake(const struct sock *sk);
+bool holon_tcp_is_unaccepted(const struct sock *sk);
+void holon_tcp_abort_all(struct net *net);
 
 /* inet_dump.c */
 bool holon_inet_option_moves(int level, int name);
