@@ -387,11 +387,20 @@ pub(crate) fn originals(record: &JobRecord) -> Vec<PathBuf> {
     all.map(|it| it.path().to_owned()).collect()
 }
 
+/// Whether a job can still run, be restored, or have a copy written back.
+fn needs_history(record: &JobRecord) -> bool {
+    match record.state {
+        JobState::Ended => record.has_copies(),
+        JobState::Lost => record.has_copies() || !record.checkpoints.is_unused(),
+        JobState::Starting | JobState::Running | JobState::Finishing | JobState::Fenced => true,
+    }
+}
+
 /// Called once a second while there are jobs. It may block.
 pub(crate) fn tick(jobs: &Arc<Jobs>) {
     jobs.writes.tidy(|job, started| {
         let record = jobs.cluster.job(job).filter(|it| it.started == started);
-        record.is_some_and(|it| it.state != JobState::Ended || it.has_copies())
+        record.as_ref().is_some_and(needs_history)
     });
     jobs.writes.sync();
 }

@@ -3,6 +3,7 @@
 use super::fanotify::{self, Event, MountUsers};
 use super::history::Writer;
 use super::*;
+use crate::cluster::record::carried::Carried;
 use crate::cluster::record::tests::record;
 use holon_simkit::privileges::skip;
 use std::process::Command;
@@ -229,6 +230,17 @@ fn a_write_back_is_the_work_of_its_job_and_a_restart_loses_nothing() {
     restarted.tidy(|job, _| job == 7);
     assert!(restarted.0.state.lock().group.is_none(), "without a run, nothing is watched");
     assert_eq!(fs::read_dir(state.path().join(DIR)).expect("listed").count(), 1);
+}
+
+#[test]
+fn a_lost_job_keeps_its_history_only_for_a_restore_or_a_write_back() {
+    let lost = JobRecord { state: JobState::Lost, ..record(7, 0) };
+    assert!(needs_history(&record(7, 0)) && !needs_history(&lost));
+    let mut saved = lost.clone();
+    saved.checkpoints.last = Some(Stored::default());
+    assert!(needs_history(&saved));
+    let copy = Carried { copy_on: Some(1), ..Carried::new(Path::new("/w"), 0, false) };
+    assert!(needs_history(&JobRecord { carried: vec![copy], ..lost }));
 }
 
 #[test]
