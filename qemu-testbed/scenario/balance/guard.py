@@ -17,6 +17,7 @@ RETURNING = {
     "with_state_from_away()": "ipc: mq_unlink missing",
     "in_removed_directory()": "ipc: mq_unlink missing",
     "with_removed_directory()": "ipc: mq_unlink missing",
+    "with_forbidden_directory()": "ipc: mq_unlink missing",
 }
 RETURNING_SLOWLY = {
     "with_passing_blocker()": "ipc: mq_unlink missing",

@@ -141,6 +141,17 @@ def with_removed_directory() -> object:
     return result
 
 
+def with_forbidden_directory() -> object:
+    os.mkdir("forbidden")
+    fd = os.open("forbidden", os.O_RDONLY)
+    before = os.stat(fd).st_ino
+    os.chmod(fd, 0)
+    result = needs_home(), os.stat(fd).st_ino == before, os.stat(fd).st_mode
+    os.close(fd)
+    os.rmdir("forbidden")
+    return result
+
+
 def with_state_from_away() -> object:
     """The mapping alone keeps the lock at the end. The key is -1 on a CPU without keys."""
     key, pair = LIBC.pkey_alloc(0, 2), _socket.socketpair()

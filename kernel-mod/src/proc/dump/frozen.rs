@@ -45,7 +45,7 @@ use crate::{
     job, net,
     postcopy::{address_space, pagemap},
     proc::{
-        inspect::blockers,
+        inspect::{blockers, paths},
         object::{
             address, copied_locks,
             fd::{dump, handle, sigio, terminal},
@@ -54,7 +54,7 @@ use crate::{
         surrogate::signals::SIGSTOP,
         types::{
             file::writable_holonfs_file,
-            outcome::{dump_failure, Obstacles, StepResult},
+            outcome::{dump_failure, DumpError, DumpResult, Obstacles, StepResult},
             process::ProcessSnapshot,
             tree::{Member, ProcessTree},
         },
@@ -162,17 +162,31 @@ pub(crate) fn compare(
         return Ok(StepResult::Incompatible);
     }
     obstacles.map_or(Ok(()), |obstacles| Err(outgoing.record_obstacles(&obstacles)))?;
+    if has_failed {
+        check_paths(outgoing, &members)?;
+    }
     write_back(&members).map_err(dump_failure)?;
     *freezer.pairs.lock() = sigio::Pairs::of(&members).map_err(dump_failure)?;
     gate::close(freezer, &members).map_err(|obstacles| outgoing.record_obstacles(&obstacles))?;
     match image(outgoing, freezer, &members) {
-        Err(Errno::ESTALE) => Ok(StepResult::Incompatible),
-        Err(Errno::ECANCELED) => Err(Failure::Aborted),
-        other => other
-            .and_then(|()| freezer.detach_locks(&members))
-            .map(|()| StepResult::Frozen)
-            .map_err(dump_failure),
+        Err(DumpError::Failed(Errno::ESTALE)) => Ok(StepResult::Incompatible),
+        Err(DumpError::Failed(Errno::ECANCELED)) => Err(Failure::Aborted),
+        Err(error) => Err(outgoing.record_error(error)),
+        Ok(()) => freezer.detach_locks(&members).map(|()| StepResult::Frozen).map_err(dump_failure),
     }
+}
+
+/// Fails if a path has become unusable since the move began, which explains the target's failure.
+#[inline(never)]
+fn check_paths(outgoing: &Outgoing, members: &ProcessTree) -> core::result::Result<(), Failure> {
+    for member in &members.all {
+        let mut obstacles = Obstacles { culprit: member.culprit(), ..Obstacles::default() };
+        paths::check(members, member, &mut obstacles).map_err(dump_failure)?;
+        if !obstacles.reasons.is_empty() {
+            return Err(outgoing.record_obstacles(&obstacles));
+        }
+    }
+    Ok(())
 }
 
 /// Writes back the pages that a tree has stored to through shared mappings.
@@ -229,7 +243,7 @@ fn discount_own_references(outgoing: &Outgoing, members: &mut ProcessTree) {
 /// Builds the freeze image. `ESTALE` if it cannot carry the changes since the manifests, and
 /// `ECANCELED` if the attempt is over.
 #[inline(never)]
-fn image(outgoing: &Outgoing, freezer: &Freezer, members: &ProcessTree) -> Result {
+fn image(outgoing: &Outgoing, freezer: &Freezer, members: &ProcessTree) -> DumpResult {
     let mut hot_pages = outgoing.watch.lock().hot_pages(members)?.into_iter();
     let (attempt, mut manifests, mut exported) = {
         let mut out = outgoing.dump.lock();
@@ -238,18 +252,23 @@ fn image(outgoing: &Outgoing, freezer: &Freezer, members: &ProcessTree) -> Resul
     };
     // These may wait for the home or a file server, so the lock, which the driver needs, is not
     // held.
-    let changed = changes(outgoing, members, &manifests).and_then(|changes| {
-        let prepared = collected(manifests.iter_mut().map(|it| Ok(dump::Prepared::take(it))))?;
-        let address::Dumped { open, orphans } = address::dump(members, &outgoing.init)?;
-        Ok((changes, dump::Frozen::new(members, &mut exported, open).tables(&prepared)?, orphans))
-    });
+    let changed =
+        changes(outgoing, members, &manifests).map_err(DumpError::from).and_then(|changes| {
+            let prepared = collected(manifests.iter_mut().map(|it| Ok(dump::Prepared::take(it))))?;
+            let address::Dumped { open, orphans } = address::dump(members, &outgoing.init)?;
+            Ok((
+                changes,
+                dump::Frozen::new(members, &mut exported, open).tables(&prepared)?,
+                orphans,
+            ))
+        });
     let mut out = outgoing.dump.lock();
     let out = out.as_mut().filter(|out| out.attempt == attempt).ok_or(Errno::ECANCELED)?;
     (out.manifests, out.exported) = (manifests, exported);
     let (changes, tables, mut orphans) = changed?;
     // The inspection has found no such file, but a path may have changed since.
     if outgoing.is_relocation() && !outgoing::is_self_contained(out) {
-        return Err(Errno::ESTALE);
+        return Err(Errno::ESTALE.into());
     }
     let parts = members.all.iter().zip(&out.manifests).zip(changes.into_iter().zip(tables));
     for ((member, manifest), (mut change_set, files)) in parts {

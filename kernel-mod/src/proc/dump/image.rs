@@ -12,12 +12,7 @@ use ckpt::{
     },
     Body, EncodeError,
 };
-use kapi::{
-    clock,
-    mm::evict::Process,
-    task::{Facts, Fd},
-    Errno, Result,
-};
+use kapi::{clock, mm::evict::Process, task::Facts, Errno, Result};
 use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, Pid, Slot, SpaceId};
 use sched_migrate::Failure;
 
@@ -43,7 +38,7 @@ use crate::{
         },
         surrogate::record::{self, Role, RECORDS},
         types::{
-            outcome::dump_failure,
+            outcome::{dump_failure, DumpError, DumpResult},
             tree::{Member, ProcessTree},
         },
     },
@@ -140,7 +135,7 @@ pub(crate) fn manifests(
         }
         ImageKind::Exec => prepare_exec(outgoing, plan),
     };
-    let (out, mut bytes) = (out.map_err(dump_failure)?, Vec::new());
+    let (out, mut bytes) = (out.map_err(|it| outgoing.record_error(it))?, Vec::new());
     out.manifests
         .iter()
         .try_for_each(|it| append(&mut bytes, it.encode()))
@@ -202,7 +197,7 @@ fn inspect(outgoing: &Outgoing) -> core::result::Result<Box<ProcessTree>, Failur
 }
 
 #[inline(never)]
-fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Result<Dump> {
+fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> DumpResult<Dump> {
     let ProcessTree { all, sharing, .. } = members;
     // The freeze then has to write only the pages that become dirty from now on, and a longer
     // preparation would add to those.
@@ -230,11 +225,15 @@ fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Resu
         let opener = Opener::new(&member.task, process.job)?;
         let files = dump::table(&snapshot.outline.fds, &mut |fd, _| {
             if let Some(kind) = replaced::describe(members, &fd.file)? {
-                return Ok(kind);
+                return Ok(Some(kind));
             }
-            let (kind, exported) = dump::export(&fd.file, sharing.is_private(&fd.file), &opener)?;
+            let (kind, exported) = match dump::export(fd, sharing.is_private(&fd.file), &opener) {
+                // The freeze decides. By then the file may be closed, or be reachable again.
+                Err(DumpError::Blocked(..)) => return Ok(None),
+                other => other?,
+            };
             out.exported.insert(fd.file.identity(), exported)?;
-            Ok(kind)
+            Ok(Some(kind))
         })?;
         manifest::keep_mapped(members, member, &mut out.mapped)?;
         let mut manifest = manifest::live(members, member, subject, pagemap, files)?;
@@ -264,23 +263,24 @@ fn offer_memory(
 }
 
 #[inline(never)]
-fn prepare_exec(outgoing: &Outgoing, plan: &Plan) -> Result<Dump> {
+fn prepare_exec(outgoing: &Outgoing, plan: &Plan) -> DumpResult<Dump> {
     let saved_exec = outgoing.saved_exec.as_ref().ok_or(Errno::EINVAL)?;
     let subject =
         subject(outgoing, plan, SubjectKind::Exec, SpaceId(0), &saved_exec.outline.facts)?;
     let opener = Opener::new(&outgoing.task, outgoing.process.job)?;
     let mut out = Dump::new(plan.attempt, 1)?;
-    let files = dump::table(&saved_exec.outline.fds, &mut |Fd { file, .. }, _| {
+    let files = dump::table(&saved_exec.outline.fds, &mut |fd, _| {
+        let file = &fd.file;
         // Our own references are those of the descriptor table and of the saved exec. At a restart,
         // only the saved ones are left.
         let saved_refs = saved_exec.refs_of(file);
         let in_table = outgoing.task.fd_refs(file);
-        let (kind, keep) = dump::export(file, file.info().refs <= saved_refs + in_table, &opener)?;
+        let (kind, keep) = dump::export(fd, file.info().refs <= saved_refs + in_table, &opener)?;
         if matches!(keep, Exported::Remote(_)) {
             saved_exec.streams.watch(file, &saved_exec.outline)?;
         }
         out.exported.insert(file.identity(), keep)?;
-        Ok(kind)
+        Ok(Some(kind))
     })?;
     let manifest = manifest::exec(&saved_exec.outline, subject, saved_exec.exec()?, files)?;
     fs::allow_credentials(outgoing.process.job, &manifest.creds)?;

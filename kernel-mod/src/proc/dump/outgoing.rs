@@ -24,7 +24,7 @@ use crate::{
         surrogate::record::RECORDS,
         types::{
             cause::{Cause, ROOT},
-            outcome::Obstacles,
+            outcome::{dump_failure, DumpError, Obstacles},
             saved_exec::SavedExec,
             tree::ProcessTree,
         },
@@ -224,6 +224,19 @@ impl Outgoing {
     pub(crate) fn record_obstacles(&self, obstacles: &Obstacles) -> Failure {
         *self.obstacles.lock() = *obstacles;
         Failure::Ineligible
+    }
+
+    /// Returns the failure to report for a dump, and records its blocker if it has one.
+    #[inline(never)]
+    pub(crate) fn record_error(&self, error: DumpError) -> Failure {
+        match error {
+            DumpError::Blocked(blocker, culprit) => {
+                let mut obstacles = Obstacles { culprit, ..Obstacles::default() };
+                obstacles.add(blocker);
+                self.record_obstacles(&obstacles)
+            }
+            DumpError::Failed(errno) => dump_failure(errno),
+        }
     }
 
     /// The blockers that have been recorded.

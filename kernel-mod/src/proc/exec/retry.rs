@@ -36,7 +36,11 @@ use crate::{
         restore::incoming::{Incoming, IncomingParams, INCOMING},
         runtime::{with_mover, Runtime},
         surrogate::record::{record, ExitStatus, Record, RECORDS},
-        types::{ids::is_local, outcome::dump_failure, saved_exec::SavedExec},
+        types::{
+            ids::is_local,
+            outcome::{dump_failure, DumpError},
+            saved_exec::SavedExec,
+        },
     },
 };
 
@@ -157,12 +161,12 @@ fn restart_locally(proc: &'static Runtime, record: &Arc<Record>, epoch: Epoch) -
     let mut exported: Vec<Exported> = Vec::new();
     let files = dump::table(&saved_exec.outline.fds, &mut |fd, _| {
         let file = &fd.file;
-        let (kind, keep) =
-            dump::export(file, file.info().refs <= saved_exec.refs_of(file), &opener)?;
+        let (kind, keep) = dump::export(fd, file.info().refs <= saved_exec.refs_of(file), &opener)?;
         exported.try_reserve(1)?;
         exported.push(keep);
-        Ok(kind)
-    })?;
+        Ok(Some(kind))
+    });
+    let files = files.map_err(DumpError::errno)?;
     let manifest = manifest::exec(&saved_exec.outline, subject, saved_exec.exec()?, files)?;
     let manifest_bytes = manifest.encode().map_err(|_| Errno::EINVAL)?;
     let incoming = Incoming::new(IncomingParams {

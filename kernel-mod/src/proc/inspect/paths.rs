@@ -2,7 +2,8 @@
 //!
 //! A regular file that fails this check can stay behind as a remote file. The working directory,
 //! the executable, mapped files, open directories and `O_PATH` descriptors cannot, so they block
-//! the migration, unless a mapped file has merely been deleted.
+//! the migration, unless a mapped file has merely been deleted, or an open directory
+//! returns to the home.
 
 use kapi::{
     fd::file_ref::{FileRef, Revalidate, MAY_EXEC, MAY_READ},
@@ -79,7 +80,7 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
             || kernel_file::is_carried(tree, &fd.file)
             || terminal::is_carried(tree, &fd.file);
         let needs_path = path::is_required(&info) || tree.is_relocation && is_named;
-        let has_handle = tree.returns_home && directory::is_removed(&fd.file);
+        let has_handle = tree.returns_home && handle::is_directory_of_home(&fd.file);
         if needs_path && !has_handle && !is_proxy(&fd.file) {
             check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Revalidate::Always);
         }

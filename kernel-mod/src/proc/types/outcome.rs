@@ -29,6 +29,41 @@ impl Obstacles {
     }
 }
 
+/// Why a process cannot be dumped.
+#[derive(Clone, Copy)]
+pub(crate) enum DumpError {
+    /// The inspection has not seen this blocker, because it has arisen since then. For the number,
+    /// see [`Obstacles::culprit`].
+    Blocked(Blocker, i32),
+    Failed(Errno),
+}
+
+pub(crate) type DumpResult<T = ()> = Result<T, DumpError>;
+
+impl<T: Into<Errno>> From<T> for DumpError {
+    fn from(error: T) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl DumpError {
+    /// Attributes a blocker to a process of the tree.
+    pub(crate) fn with_culprit(self, culprit: i32) -> Self {
+        match self {
+            Self::Blocked(blocker, _) => Self::Blocked(blocker, culprit),
+            Self::Failed(_) => self,
+        }
+    }
+
+    /// The error for a caller that cannot report a blocker.
+    pub(crate) fn errno(self) -> Errno {
+        match self {
+            Self::Blocked(..) => Errno::EOPNOTSUPP,
+            Self::Failed(errno) => errno,
+        }
+    }
+}
+
 /// The result of a dump or restore step that has succeeded.
 pub(crate) enum StepResult {
     /// The tree is frozen and dumped, and the freeze image can carry all changes.

@@ -5,7 +5,7 @@ pub(super) mod causes;
 use anyhow::{ensure, Result};
 
 use crate::support::cluster::{eventually, Cluster, SOON};
-use crate::support::counters;
+use crate::support::counters::{self, until_changed, OFFERED};
 
 /// Requests a move by ioctl, without the daemon's checks. The arguments are job, PID and slot.
 const ASK: &str = r#"
@@ -71,6 +71,18 @@ open("/root/holds." + what, "w").close()
 time.sleep(3600)
 "#;
 
+/// Runs each line that is written to the FIFO `lines`, and then writes to the FIFO `done`.
+const OBEY: &str = r#"
+import os, tempfile
+os.chdir(tempfile.mkdtemp(dir="/var/tmp/obey"))
+while True:
+    with open("../lines") as lines:
+        line = lines.read()
+    exec(line)
+    with open("../done", "w") as done:
+        done.write(".")
+"#;
+
 fn put(cluster: &Cluster, node: usize, name: &str, text: &str) -> Result<()> {
     cluster.sh(node, &format!("cat > /root/{name} <<'END'\n{text}END")).map(drop)
 }
@@ -118,7 +130,7 @@ fn refused_by_kernel(cluster: &Cluster, id: &str) -> Result<()> {
 }
 
 /// The target's module enforces a cordon, which outlives its daemon. A target without enough memory
-/// refuses too.
+/// refuses too. A directory that is lost while the target prepares is refused by name.
 pub(crate) fn by_target(cluster: &mut Cluster) -> Result<()> {
     put(cluster, 1, "ask.py", ASK)?;
     put(cluster, 1, "hold.py", HOLD)?;
@@ -140,7 +152,62 @@ pub(crate) fn by_target(cluster: &mut Cluster) -> Result<()> {
     ensure!(gate == "0", "after the undrain node2's gate is: {gate}");
     cluster.migrate(&id, 2)?;
     cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    lost_directories(cluster)?;
     full(cluster)
+}
+
+fn obey(cluster: &Cluster, line: &str) -> Result<()> {
+    let line = format!("echo '{line}' >/var/tmp/obey/lines && cat /var/tmp/obey/done");
+    cluster.sh(1, &counters::in_time(&line)).map(drop)
+}
+
+/// Runs `change` in the process after the manifest of a move has been taken, and returns why that
+/// move has failed. The target cannot prepare while its daemon is stopped.
+fn fails_after(cluster: &Cluster, id: &str, change: &str) -> Result<String> {
+    let failures = || -> Result<Vec<String>> {
+        let all = cluster.events(1)?.into_iter();
+        let own = all.filter(|it| it.kind == "migrate-failed" && it.process.as_deref() == Some(id));
+        Ok(own.filter_map(|it| it.reason).collect())
+    };
+    let before = failures()?.len();
+    let offered = until_changed(OFFERED, counters::read(cluster, 2, OFFERED)?);
+    cluster.sh(2, "systemctl kill --kill-whom=main -s STOP holond")?;
+    let changed = cluster
+        .sh(1, &format!("python3 -S /root/ask.py {} 1", id.replace('.', " ")))
+        .and_then(|_| cluster.sh(2, &offered))
+        .and_then(|_| obey(cluster, change));
+    cluster.sh(2, "systemctl kill --kill-whom=main -s CONT holond")?;
+    changed?;
+    eventually("the move to fail", SOON, || Ok(failures()?.into_iter().nth(before)))
+}
+
+fn lost_directories(cluster: &Cluster) -> Result<()> {
+    const OPEN: &str = "d = tempfile.mkdtemp(dir=os.getcwd()); fd = os.open(d, os.O_RDONLY)";
+    const DENIED: &str = "cannot be reopened with the process's current credentials";
+    cluster.sh(
+        1,
+        "mkdir -m 777 /var/tmp/obey && mkfifo -m 666 /var/tmp/obey/lines /var/tmp/obey/done",
+    )?;
+    cluster.sh(1, &format!("cat >/var/tmp/obey/obey.py <<'END'\n{OBEY}END"))?;
+    let job = cluster.run(1, "-- python3 -S /var/tmp/obey/obey.py")?;
+    let id = cluster.find(1, job, "python3")?;
+    obey(cluster, "pass")?;
+    let cases = [
+        // The freeze finds the first, and the target fails to open the second.
+        ("pass", format!("{OPEN}; os.chmod(d, 0)"), DENIED),
+        (OPEN, "os.chmod(d, 0)".to_owned(), DENIED),
+        ("pass", format!("{OPEN}; os.rmdir(d)"), "was deleted"),
+    ];
+    for (before, change, why) in cases {
+        obey(cluster, before)?;
+        let said = fails_after(cluster, &id, &change)?;
+        let is_true = said.contains(why) && said.ends_with("no-path)") && !said.contains("R30");
+        ensure!(is_true, "after `{change}`, the move has failed with: {said}");
+        obey(cluster, "os.close(fd)")?;
+    }
+    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    cluster.ended(1, job, SOON)?;
+    cluster.sh(1, "rm -r /var/tmp/obey").map(drop)
 }
 
 fn full(cluster: &mut Cluster) -> Result<()> {

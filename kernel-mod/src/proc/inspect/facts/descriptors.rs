@@ -11,10 +11,7 @@ use sched_migrate::{
 
 use super::Findings;
 use crate::proc::{
-    object::{
-        directory,
-        fd::{self, dump, kernel_file, path, sigio},
-    },
+    object::fd::{self, dump, handle, kernel_file, path, sigio},
     types::{
         file::{has_sigio, is_proxy},
         process::Outline,
@@ -40,7 +37,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
         // An exec usually shares its objects with its parent. For a tree, see `fd::check`.
         let fact = match fd::blocker_if_shared(&fd.file, &info) {
             Some(fact) => Some(fact).filter(|_| findings.purpose == Purpose::Exec),
-            None if moves_home && directory::is_removed(&fd.file) => None,
+            None if moves_home && handle::is_directory_of_home(&fd.file) => None,
             None => unsupported(&fd.file, &info),
         };
         if let Some(fact) = fact {
@@ -62,7 +59,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
     }
 }
 
-/// What kind of file this is, if it cannot be used from another node.
+/// Why the file cannot be used from another node, as far as that is known without a lookup.
 fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
     match info.kind {
         _ if is_proxy(file) => None,
@@ -72,10 +69,10 @@ fn unsupported(file: &FileRef, info: &FileInfo) -> Option<Fact> {
             Some(Fact::NodeLocalFile)
         }
         _ if path::is_node_local(info) && file.is_polled() => Some(Fact::NodeLocalFile),
-        _ if dump::can_export(file, info) => None,
+        _ if dump::can_export(file, info) => path::blocker(file, info),
         _ if info.by_program != 0 => Some(Fact::FuseFile),
         _ if path::is_node_local(info) => Some(Fact::NodeLocalFile),
-        _ => Some(Fact::FileKind),
+        _ => path::blocker(file, info).or(Some(Fact::FileKind)),
     }
 }
 

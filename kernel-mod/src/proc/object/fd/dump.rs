@@ -12,20 +12,27 @@ use ckpt::{
     Manifest,
 };
 use kapi::{
-    fd::file_ref::{self, FileInfo, FileRef},
+    fd::file_ref::{self, FileInfo, FileRef, Revalidate},
     task::Fd,
     Errno, Result,
 };
-use sched_migrate::{eligible::Object, table::Table};
+use sched_migrate::{
+    eligible::{Fact, Object},
+    table::Table,
+};
 
 use super::{
-    fifo, handle, has_epoll, kernel_file, kind_in, kind_of, opener::Opener, path, pidfd, pipe, pty,
-    remote, replaced, socket, terminal, unix, Holder, Refusal, O_PATH,
+    fifo, handle, has_epoll, kernel_file, kind_in, kind_of,
+    opener::{Opener, Unreachable},
+    path, pidfd, pipe, pty, remote, replaced, socket, terminal, unix, Holder, Refusal, O_PATH,
 };
 use crate::{
     proc::{
         object::{address, directory},
-        types::tree::{Member, ProcessTree},
+        types::{
+            outcome::{DumpError, DumpResult},
+            tree::{Member, ProcessTree},
+        },
     },
     remote_fd::{export_file, export_inotify, ExportedFile},
 };
@@ -41,26 +48,30 @@ pub(crate) enum Exported {
 }
 
 /// Builds a table. `describe` is called once for each open file, with its first descriptor and its
-/// index in the table.
+/// index in the table. It returns `None` to leave the file out.
 pub(crate) fn table(
     fds: &[Fd],
-    describe: &mut dyn FnMut(&Fd, u32) -> Result<FileKind>,
-) -> Result<Files> {
-    let (mut groups, mut files) = (Table::<usize, u32>::new(), Files::default());
+    describe: &mut dyn FnMut(&Fd, u32) -> DumpResult<Option<FileKind>>,
+) -> DumpResult<Files> {
+    let (mut groups, mut files) = (Table::<usize, Option<u32>>::new(), Files::default());
     files.fds.try_reserve_exact(fds.len())?;
     for fd in fds {
         let identity = fd.file.identity();
         let group = match groups.get(identity) {
             Some(group) => *group,
             None => {
-                let group = u32::try_from(groups.len()).map_err(|_| Errno::E2BIG)?;
+                let next = u32::try_from(files.descriptions.len()).map_err(|_| Errno::E2BIG)?;
                 files.descriptions.try_reserve(1)?;
-                files.descriptions.push(describe(fd, group)?);
+                let kind = describe(fd, next)?;
+                let group = kind.is_some().then_some(next);
+                files.descriptions.extend(kind);
                 groups.insert(identity, group)?;
                 group
             }
         };
-        files.fds.push(ImageFd { fd: fd.fd, group, cloexec: fd.cloexec });
+        if let Some(group) = group {
+            files.fds.push(ImageFd { fd: fd.fd, group, cloexec: fd.cloexec });
+        }
     }
     Ok(files)
 }
@@ -76,21 +87,28 @@ pub(crate) fn can_export(file: &FileRef, info: &FileInfo) -> bool {
 /// target has it.
 ///
 /// Unless `is_alone`, other processes share the file's position, so it has to stay on this node.
-/// So does a file that cannot be reopened.
+/// So does a file that cannot be reopened. If it cannot be served either, it is a blocker. No
+/// inspection can rule that out, because any process may change a path or its permissions.
 pub(crate) fn export(
-    file: &FileRef,
+    fd: &Fd,
     is_alone: bool,
     opener: &Opener<'_>,
-) -> Result<(FileKind, Exported)> {
-    let info = file.info();
+) -> DumpResult<(FileKind, Exported)> {
+    let (file, info) = (&fd.file, fd.file.info());
     if kernel_file::applies_to(file, &info) {
         return Ok((kernel_file::describe(file, &info)?, Exported::ByPath));
     }
     let may_leave = is_alone || path::is_required(&info);
-    if let Some(kind) = path::describe(file, &info)? {
-        if matches!(kind, FileKind::Device(_)) || may_leave && opener.finds_open(file, &info) {
-            return Ok((kind, Exported::ByPath));
+    let mut unreachable = None;
+    match path::describe(file, &info)? {
+        Some(kind @ FileKind::Device(_)) => return Ok((kind, Exported::ByPath)),
+        Some(kind) if may_leave => {
+            unreachable = opener.check(file, path::may(&info), Revalidate::Always);
+            if unreachable.is_none() {
+                return Ok((kind, Exported::ByPath));
+            }
         }
+        _ => {}
     }
     let is_nameless = !opener.is_at_home || info.nlink == 0;
     if may_leave && is_nameless && handle::is_of_home(file, opener.is_at_home) {
@@ -100,9 +118,22 @@ pub(crate) fn export(
     }
     let handed = match file.is_inotify() && opener.is_at_home {
         true => export_inotify(file, opener.job)?,
-        false => export_file(file)?,
+        false => export_file(file).map_err(|errno| match errno {
+            Errno::EOPNOTSUPP => blocked(fd, unreachable),
+            other => DumpError::Failed(other),
+        })?,
     };
     Ok((remote::describe(file, &handed), Exported::Remote(handed)))
+}
+
+/// The blocker for a file that cannot be served, given the result of looking up its path.
+fn blocked(fd: &Fd, unreachable: Option<Unreachable>) -> DumpError {
+    let (object, info) = (Object::Descriptor(fd.fd), fd.file.info());
+    let fact = match unreachable {
+        Some(cause) => cause.fact(object),
+        None => path::blocker(&fd.file, &info).unwrap_or(Fact::FileKind),
+    };
+    DumpError::Blocked(fact.about(object), 0)
 }
 
 /// Reduces the inspected descriptors to those that the target opens before the freeze.
@@ -194,19 +225,21 @@ impl<'a> Frozen<'a> {
     /// The table of each process. Fails with `ESTALE` if the move has to be prepared again. May
     /// wait for a file server.
     #[inline(never)]
-    pub(crate) fn tables(&mut self, prepared: &[Prepared]) -> Result<Vec<Files>> {
+    pub(crate) fn tables(&mut self, prepared: &[Prepared]) -> DumpResult<Vec<Files>> {
         let mut tables = Vec::new();
         tables.try_reserve_exact(prepared.len())?;
         for ((index, member), prepared) in (0..).zip(&self.tree.all).zip(prepared) {
             let opener = Opener::new(&member.task, member.process.job)?;
-            tables.push(table(&member.snapshot.outline.fds, &mut |fd, group| match self.within(
-                member,
-                &fd.file,
-                Earlier { member: index, group },
-            )? {
-                Some(kind) => Ok(kind),
-                None => self.outside(fd, prepared, &opener).map(|it| self.in_copy(&fd.file, it)),
-            })?);
+            let files = table(&member.snapshot.outline.fds, &mut |fd, group| {
+                if let Some(kind) =
+                    self.within(member, &fd.file, Earlier { member: index, group })?
+                {
+                    return Ok(Some(kind));
+                }
+                let kind = self.outside(fd, prepared, &opener)?;
+                Ok(Some(self.in_copy(&fd.file, kind)))
+            });
+            tables.push(files.map_err(|it| it.with_culprit(member.culprit()))?);
         }
         Ok(tables)
     }
@@ -272,17 +305,28 @@ impl<'a> Frozen<'a> {
         self.reaped.join(self.tree, (file, at), described).map(Some)
     }
 
+    /// Describes a file by the ID of the home's open file.
+    fn by_handle(&mut self, file: &FileRef) -> DumpResult<FileKind> {
+        let (kind, kept) = handle::describe(file)?;
+        self.exported.remove(file.identity());
+        self.exported.insert(file.identity(), Exported::ByHandle(kept))?;
+        Ok(kind)
+    }
+
     #[inline(never)]
-    fn outside(&mut self, fd: &Fd, prepared: &Prepared, opener: &Opener<'_>) -> Result<FileKind> {
+    fn outside(
+        &mut self,
+        fd: &Fd,
+        prepared: &Prepared,
+        opener: &Opener<'_>,
+    ) -> DumpResult<FileKind> {
         let (file, info) = (&fd.file, fd.file.info());
         let is_prepared = |kind: &FileKind| prepared.files.prepared(fd.fd, kind).is_some();
         let has_handle =
             || handle::is_of_home(file, opener.is_at_home) || handle::is_directory_of_home(file);
         let is_removed = self.tree.returns_home && directory::is_removed(file);
         if is_removed || self.tree.sharing.is_pinned(file) && has_handle() {
-            let (kind, kept) = handle::describe(file)?;
-            self.exported.insert(file.identity(), Exported::ByHandle(kept))?;
-            return Ok(kind);
+            return self.by_handle(file);
         }
         if let Some(kind) = replaced::describe(self.tree, file)? {
             return Ok(kind);
@@ -293,7 +337,7 @@ impl<'a> Frozen<'a> {
             // The other reference is that of the hand-over.
             Some(Exported::ByHandle(Some(_))) => is_alone = true,
             Some(Exported::ByPath) if !is_alone && has_position(&info) => {
-                return Err(Errno::ESTALE)
+                return Err(Errno::ESTALE.into())
             }
             _ => {}
         }
@@ -303,9 +347,15 @@ impl<'a> Frozen<'a> {
                 return Ok(kind);
             }
         }
-        let (kind, exported) = export(file, is_alone, opener)?;
+        let can_return = self.tree.returns_home && handle::is_directory_of_home(file);
+        let (kind, exported) = match export(fd, is_alone, opener) {
+            Err(error @ DumpError::Blocked(..)) if can_return => {
+                return self.by_handle(file).map_err(|_| error);
+            }
+            other => other?,
+        };
         if prepared.is_sandboxed && !is_prepared(&kind) && !matches!(kind, FileKind::Remote(_)) {
-            return Err(Errno::ESTALE);
+            return Err(Errno::ESTALE.into());
         }
         self.exported.remove(file.identity());
         self.exported.insert(file.identity(), exported)?;

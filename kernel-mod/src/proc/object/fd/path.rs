@@ -17,6 +17,7 @@ use kapi::{
     fs::sysview,
     Errno, Result,
 };
+use sched_migrate::eligible::Fact;
 
 use super::{replaced, O_PATH};
 use crate::{
@@ -83,6 +84,18 @@ pub(crate) fn is_required(info: &FileInfo) -> bool {
         || info.kind == file_ref::KIND_REGULAR && info.flags & O_PATH != 0
 }
 
+/// Why a file for which [`is_required`] holds has no path that another node could look up.
+pub(crate) fn blocker(file: &FileRef, info: &FileInfo) -> Option<Fact> {
+    if !is_required(info) || info.nameless != 0 || is_node_local(info) {
+        return None;
+    }
+    if file.path().is_ok_and(|path| is_openable_path(&path)) && info.unlinked == 0 {
+        return None;
+    }
+    // A running process may have removed it since `info` was read.
+    Some(if file.info().unlinked != 0 { Fact::PathDeleted } else { Fact::PathHidden })
+}
+
 /// The identity of a file, by which the target checks that it has opened the same one.
 pub(crate) fn inode(file: &FileRef) -> Result<Inode> {
     let inode = file.inode()?;
@@ -121,7 +134,10 @@ pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<Option<FileKin
     if !has_path(info) || is_proxy(file) {
         return Ok(None);
     }
-    let path = file.path()?;
+    let path = match file.path() {
+        Err(Errno::ENAMETOOLONG) => return Ok(None),
+        path => path?,
+    };
     is_openable_path(&path).then(|| named(file, info, path)).transpose()
 }
 
