@@ -88,6 +88,7 @@ int kapi_syscall_socket_limit(int error);
 int kpi_syscall_defer(void *data);
 int kpi_syscall_replace_result(u64 value); /* the verdict must be KPI_SYSCALL_RUN */
 int kpi_syscall_replace_argument(size_t index, u64 value); /* likewise; the first or second */
+int kpi_syscall_replace_call(u32 number, u64 first); /* likewise */
 s64 kapi_syscall_deferred(void *data, bool runs);
 
 /* --- load (task/load.c); the fields are described in uapi/src/load.rs --- */

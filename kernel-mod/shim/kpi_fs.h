@@ -349,6 +349,7 @@ struct kpi_sysview_caller {
 
 void kpi_sysview_caller_get(struct kpi_sysview_caller *out);
 bool kpi_sysview_has_task(u32 pid);
+int kpi_sysview_process_of(u32 number); /* 0 unless that descriptor is a /proc/PID of the view */
 struct kpi_file *kpi_sysview_real(struct kpi_file *file);
 s64 kpi_sysview_own_cgroup(u8 *out, size_t len);
 bool kpi_sysview_is_gone(struct kpi_file *file);

@@ -8,6 +8,7 @@ import errno
 import os
 import re
 import shutil
+import signal
 import socket
 import subprocess
 import threading
@@ -18,6 +19,7 @@ from pathlib import Path
 
 STOPS = 3
 PR_SET_DUMPABLE = 4
+PIDFD_SIGNAL_THREAD = 1
 PID, PARENT = os.getpid(), os.getppid()
 SHM = f"/dev/shm/kernel-files-{PID}"
 HERE = Path.cwd()
@@ -94,6 +96,24 @@ def log() -> object:
         return inspect("/dev/log"), client.sendto(b"<15>kernel-files", "/dev/log")
 
 
+def signal_through(path: str, flags: int = os.O_DIRECTORY) -> None:
+    directory = os.open(path, flags)
+    try:
+        signal.pidfd_send_signal(directory, 0)
+    finally:
+        os.close(directory)
+
+
+def signal_child() -> object:
+    """The directory stands for the child until that is reaped."""
+    with subprocess.Popen(["sleep", "60"]) as child:
+        directory = os.open(f"/proc/{child.pid}", os.O_DIRECTORY)
+        send = partial(signal.pidfd_send_signal, directory, signal.SIGTERM)
+        results = outcome(send), child.wait(), outcome(send)
+    os.close(directory)
+    return results
+
+
 def outcome(probe: Callable[[], object]) -> object:
     try:
         return probe()
@@ -114,7 +134,11 @@ def observe() -> dict[str, object]:
         "coredump_filter": lambda: Path("/proc/self/coredump_filter").write_text("0x37"),
         "mount points": lambda: [os.path.ismount(it) for it in (*DIRECTORIES, "/sys", "/dev/shm")],
         "syslog": log,
+        "signal to a child": signal_child,
+        "signal through O_PATH": partial(signal_through, "/proc/self", os.O_PATH),
     }
+    probes |= {f"signal through {it}": partial(signal_through, f"/proc/{it}")
+               for it in ("self", PARENT, 1, "thread-self", "self/fd", "sys", "")}
     probes |= {f"read {it}": partial(text, it) for it in FILES}
     probes |= {f"inspect {it}": partial(inspect, it) for it in FILES}
     probes |= {f"list {it}": partial(names, it) for it in DIRECTORIES}
@@ -131,9 +155,9 @@ def expect(what: str, found: object, wanted: object) -> None:
 def move_with_open_files(stop: int) -> None:
     """A file that is half read continues with its old text, and then shows the present state."""
     paths = ["self/stat", "self/maps", "sys/kernel/random/boot_id", "meminfo", "net/dev", "sys"]
-    paths += ["self/environ", "self/fd"]
+    paths += ["self/environ", "self/fd", str(PARENT), "self"]
     files = [os.open(f"/proc/{it}", os.O_RDONLY) for it in paths]
-    stat, maps, boot, memory, network, sysctls, *_ = files
+    stat, maps, boot, memory, network, sysctls, *_, parent, own = files
     Path("/proc/self/comm").write_text("before")
     heads = {it: os.read(it, 3) for it in (stat, maps, memory)}
     Path("/proc/self/comm").write_text("python3")
@@ -155,6 +179,11 @@ def move_with_open_files(stop: int) -> None:
     expect("open net/dev", os.read(network, 5), b"Inter")
     expect("open directory", "kernel" in os.listdir(sysctls), True)
     expect("working directory", text("random/boot_id").encode(), boot_id)
+    expect("open parent", outcome(partial(signal.pidfd_send_signal, parent, 0)), None)
+    for scope in (0, PIDFD_SIGNAL_THREAD):
+        signal.pidfd_send_signal(own, signal.SIGUSR1, None, scope)
+        got = signal.sigtimedwait([signal.SIGUSR1], 0)
+        expect(f"signal with scope {scope}", got and got.si_pid, PID)
     os.chdir(HERE)
     for it in files:
         os.close(it)
@@ -203,6 +232,7 @@ def main() -> None:
     with open("/proc/self/limits"):
         expect_to_stay("shared position", lambda: None)
     expect_to_stay("shared rights", share_protected_file)
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
     threading.Thread(target=threading.Event().wait, daemon=True).start()
     os.mkdir(SHM)
     os.symlink(SHM, "link-to-shm")

@@ -98,7 +98,7 @@ calls! {
     // Calls on descriptors whose creation has already been decided on.
     Local => {
         epoll_ctl = 233, epoll_wait = 232, epoll_pwait = 281, epoll_pwait2 = 441,
-        timerfd_settime = 286, timerfd_gettime = 287, pidfd_send_signal = 424, sendto = 44,
+        timerfd_settime = 286, timerfd_gettime = 287, sendto = 44,
         recvfrom = 45, sendmsg = 46, recvmsg = 47, sendmmsg = 307, recvmmsg = 299, shutdown = 48,
         getsockname = 51, getpeername = 52, getsockopt = 55, setsockopt = 54, io_submit = 209,
         io_getevents = 208, io_pgetevents = 333, io_cancel = 210, io_destroy = 207, listen = 50,
@@ -146,7 +146,7 @@ calls! {
         prlimit64 = 302, get_robust_list = 274, sched_getaffinity = 204, sched_getparam = 143,
         sched_getscheduler = 145, sched_getattr = 315, sched_rr_get_interval = 148, capget = 125,
         clock_nanosleep = 230, clock_gettime = 228, clock_getres = 229, timer_create = 222,
-        wait4 = 61, waitid = 247, exit_group = 231,
+        wait4 = 61, waitid = 247, exit_group = 231, pidfd_send_signal = 424,
     }
     Ring => {
         io_uring_setup = 425, io_uring_enter = 426,

@@ -2,7 +2,7 @@
 
 use super::{
     calls::Call,
-    int, Caller, Cause, Forward,
+    int, Caller, Cause, Forward, Syscall,
     Verdict::{self, Home, Local},
 };
 
@@ -73,6 +73,8 @@ pub enum Request {
     WaitId(u32),
     /// `pidfd_open` of another process on this node.
     Open(u32),
+    /// `pidfd_send_signal` with this descriptor, which may be a process's directory in `/proc`.
+    SignalThrough(u32),
 }
 
 fn forward(request: Request) -> Verdict {
@@ -112,11 +114,13 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         Call::tgkill if is_id(first) => signal(thread, third, None, caller),
         Call::rt_sigqueueinfo => signal(Target::Process(first), second, Some(args[2]), caller),
         Call::rt_tgsigqueueinfo if is_id(first) => signal(thread, third, Some(args[3]), caller),
+        Call::pidfd_send_signal if is_scope(int(args[3])) => forward(Request::SignalThrough(first)),
         // These name no group, or fail for their arguments.
         Call::exit_group
         | Call::wait4
         | Call::waitid
         | Call::prctl
+        | Call::pidfd_send_signal
         | Call::tgkill
         | Call::rt_tgsigqueueinfo => Local,
         Call::pidfd_open if !is_id(first) || first == caller.pid() => Local,
@@ -137,6 +141,39 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         | Call::sched_rr_get_interval => of_self(first),
         _ => Home(Cause::OtherProcess).if_balanced(caller),
     }
+}
+
+const PIDFD_SIGNAL_THREAD: u32 = 1;
+const PIDFD_SIGNAL_THREAD_GROUP: u32 = 2;
+const PIDFD_SIGNAL_PROCESS_GROUP: u32 = 4;
+
+fn is_scope(flags: u32) -> bool {
+    matches!(
+        flags,
+        0 | PIDFD_SIGNAL_THREAD | PIDFD_SIGNAL_THREAD_GROUP | PIDFD_SIGNAL_PROCESS_GROUP
+    )
+}
+
+/// The call that has the checks and the effect of `pidfd_send_signal` on the process `pid`, if one
+/// differs from it only in the number and the first argument.
+pub fn signal_by_pid(call: &Syscall, pid: u32, caller: &dyn Caller) -> Option<Syscall> {
+    const KILL: u32 = 62;
+    const RT_SIGQUEUEINFO: u32 = 129;
+    const TKILL: u32 = 200;
+    let [_, signal, info, flags, ..] = call.args;
+    // `rt_sigqueueinfo` would overwrite a wrong `si_signo` instead of refusing it.
+    let is_consistent = || caller.word(info).is_none_or(|first| int(first) == int(signal));
+    let number = match (int(flags), info) {
+        (0 | PIDFD_SIGNAL_THREAD_GROUP, 0) => KILL,
+        (0 | PIDFD_SIGNAL_THREAD_GROUP, _) if is_consistent() => RT_SIGQUEUEINFO,
+        (PIDFD_SIGNAL_THREAD, 0) => TKILL,
+        _ => return None,
+    };
+    // `kill` takes other IDs for process groups.
+    if !is_id(pid) {
+        return None;
+    }
+    Some(Syscall { number, args: [pid.into(), signal, info, 0, 0, 0] })
 }
 
 const PRIO_PROCESS: u32 = 0;
@@ -193,7 +230,7 @@ fn set_group(pid: u32, group: u32, caller: &dyn Caller) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{in_any_job, verdict};
+    use super::super::tests::{in_any_job, syscall, verdict, Fake, MOVED};
     use super::*;
 
     fn sends(target: Target, info: Option<u64>) -> Verdict {
@@ -211,6 +248,27 @@ mod tests {
         );
         assert_eq!(in_any_job("tgkill", &[5, 6, 15], &[]), sends(thread, None));
         assert_eq!(in_any_job("rt_tgsigqueueinfo", &[5, 6, 15, 64], &[]), sends(thread, Some(64)));
+    }
+
+    #[test]
+    fn a_signal_through_a_directory_becomes_one_by_pid() {
+        let through = |flags| in_any_job("pidfd_send_signal", &[9, 15, 0, flags], &[]);
+        assert_eq!(through(0), forward(Request::SignalThrough(9)));
+        assert_eq!([through(3), through(8)], [Local; 2]);
+        // A `siginfo_t` for signal 15 is at address 8.
+        let memory = [0, 15].map(u64::to_le_bytes);
+        let caller = Fake { memory: memory.as_flattened(), ..MOVED };
+        let name = |pid, signal, info, flags| {
+            let call = syscall("pidfd_send_signal", &[9, signal, info, flags]);
+            let call = signal_by_pid(&call, pid, &caller)?;
+            assert_eq!(call.args[..3], [5, signal, info]);
+            super::super::call_name(call.number)
+        };
+        assert_eq!([name(5, 15, 0, 0), name(5, 15, 0, 2)], [Some("kill"); 2]);
+        assert_eq!(name(5, 15, 0, 1), Some("tkill"));
+        assert_eq!([name(5, 15, 8, 0), name(5, 15, 999, 0)], [Some("rt_sigqueueinfo"); 2]);
+        assert_eq!([name(5, 9, 8, 0), name(5, 15, 8, 1), name(5, 15, 0, 4)], [None; 3]);
+        assert_eq!([name(0, 15, 0, 0), name(u32::MAX, 15, 0, 0)], [None; 2]);
     }
 
     #[test]

@@ -64,6 +64,13 @@ pub fn has_task(id: u32) -> bool {
     unsafe { raw::kpi_sysview_has_task(id) }
 }
 
+/// The PID, if a descriptor of the caller is a process's directory in the view. `ENOENT` or `ESRCH`
+/// if that process has been reaped, even if another has its PID now. May ask the home.
+pub fn process_of(fd: u32) -> Result<Option<u32>> {
+    // SAFETY: the shim checks the number.
+    Errno::check(unsafe { raw::kpi_sysview_process_of(fd) }).map(|pid| (pid != 0).then_some(pid))
+}
+
 /// The path of the caller's cgroup, from the root of the hierarchy.
 pub fn own_cgroup() -> Result<Vec<u8>> {
     const LEN_MAX: usize = 4096;

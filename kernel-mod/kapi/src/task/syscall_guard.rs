@@ -178,6 +178,15 @@ impl Current {
         queued.map_or_else(|errno| Action::Return(Err(errno)), |_| Action::Run)
     }
 
+    /// Runs the call `number` instead, with another first argument. It must be one that is never
+    /// restarted.
+    #[must_use]
+    pub fn run_as(&self, number: u32, first: u64) -> Action {
+        // SAFETY: a task in a system call has saved registers.
+        let queued = Errno::check(unsafe { raw::kpi_syscall_replace_call(number, first) });
+        queued.map_or_else(|errno| Action::Return(Err(errno)), |_| Action::Run)
+    }
+
     /// Replaces the first two arguments of a call that is about to be rewound.
     pub fn set_arguments(&self, first: u64, second: u64) {
         // SAFETY: a task in a system call has saved registers.

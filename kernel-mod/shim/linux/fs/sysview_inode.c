@@ -6,6 +6,7 @@
  * A dentry stands only for a path. Each operation asks kapi_sysview_route() which of the two has
  * the real file, and looks it up there with the caller's rights.
  */
+#include <linux/file.h>
 #include <linux/fs_context.h>
 #include <linux/mount.h>
 #include <linux/namei.h>
@@ -232,6 +233,29 @@ bool kpi_sysview_has_task(u32 pid)
 {
 	guard(rcu)();
 	return pid_task(find_vpid(pid), PIDTYPE_PID);
+}
+
+int kpi_sysview_process_of(u32 number)
+{
+	struct file *file __free(fput) = fget(number);
+	const struct sysview_super *view;
+	struct dentry *dir, *entry;
+	int pid;
+
+	if (!file || file->f_op != &sysview_dir_fops)
+		return 0;
+	dir = file->f_path.dentry;
+	view = SYSVIEW_SB(dir->d_sb);
+	if (!view->is_proc || view->pids != task_active_pid_ns(current) ||
+	    !IS_ROOT(dir->d_parent) || kstrtoint((const char *)dir->d_name.name, 10, &pid) ||
+	    pid <= 0)
+		return 0;
+	/* The real directory belongs to one process, and has no entries once that is reaped. */
+	entry = sysview_step(dget(sysview_real_file(file)->f_path.dentry), QSTR("stat"), NULL);
+	if (IS_ERR(entry))
+		return PTR_ERR(entry);
+	dput(entry);
+	return pid;
 }
 
 static const struct dentry_operations sysview_dentry_ops = {

@@ -108,3 +108,13 @@ int kpi_syscall_replace_argument(size_t index, u64 value)
 		*reg = value;
 	return rc;
 }
+
+/* The entry code reads the number again after the probe. A seccomp filter has seen the original. */
+int kpi_syscall_replace_call(u32 number, u64 first)
+{
+	const int rc = kpi_syscall_replace_argument(0, first);
+
+	if (!rc)
+		current_pt_regs()->orig_ax = number;
+	return rc;
+}

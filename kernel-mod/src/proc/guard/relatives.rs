@@ -5,6 +5,7 @@ use alloc::sync::Arc;
 use ckpt::limits::THREADS_MAX;
 use kapi::{
     alloc::shared,
+    fs::sysview,
     task::{
         current::CurrentTask,
         park::{self, AfterPark, Parked},
@@ -15,7 +16,8 @@ use kapi::{
 };
 use netproto::{msg::file::Op, GlobalPid};
 use sched_migrate::guard::{
-    relatives::{Membership, Request, Target},
+    self,
+    relatives::{signal_by_pid, Membership, Request, Target},
     Cause, Syscall, Verdict,
 };
 
@@ -43,6 +45,7 @@ pub(super) fn forward(current: &Current, call: &Syscall, request: Request) -> Ac
         }
         Request::WaitId(group) => call.with_group(group, |here| call.run_with(1, here)),
         Request::Open(pid) => call.open(pid),
+        Request::SignalThrough(fd) => call.signal_through(fd),
     }
 }
 
@@ -165,6 +168,28 @@ impl Call<'_> {
         self.defer(move |current| {
             Signal::of_call(current, caller, target, number, info)?.send().map(|()| 0)
         })
+    }
+
+    /// The kernel accepts procfs's own directories as pidfds, but not those of the system view.
+    #[inline(never)]
+    fn signal_through(&self, fd: u32) -> Action {
+        let (current, caller) = (self.current, Guest(self.current));
+        let by_pid = match sysview::process_of(fd) {
+            Ok(None) => return Action::Run,
+            Ok(Some(pid)) => signal_by_pid(self.call, pid, &caller),
+            Err(Errno::ENOENT | Errno::ESRCH) => return Action::Return(Err(Errno::ESRCH)),
+            Err(Errno::EINTR | Errno::ERESTARTSYS | Errno::ERESTARTNOINTR) => {
+                return Action::Restart
+            }
+            Err(_) => None,
+        };
+        let Some(call) = by_pid else {
+            return super::apply(Verdict::Home(Cause::OtherProcess), current, self.call);
+        };
+        match super::apply(guard::check(&call, &caller), current, &call) {
+            Action::Run => current.run_as(call.number, call.args[0]),
+            other => other,
+        }
     }
 
     fn id(&self, of: Membership, pid: u32) -> Action {
