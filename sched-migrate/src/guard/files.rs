@@ -232,11 +232,15 @@ fn fcntl(fd: u32, command: u32, arg: u64, caller: &dyn Caller) -> Verdict {
     const SETFL: u32 = 4;
     const GETLK: u32 = 5;
     const SETLKW: u32 = 7;
+    const SETOWN: u32 = 8;
     const GETOWN: u32 = 9;
+    const SETSIG: u32 = 10;
     const GETSIG: u32 = 11;
+    const SETOWN_EX: u32 = 15;
     const GETOWN_EX: u32 = 16;
     const OFD_GETLK: u32 = 36;
     const OFD_SETLKW: u32 = 38;
+    const NOTIFY: u32 = 1026;
     const DUPFD_QUERY: u32 = 1027;
     const DUPFD_CLOEXEC: u32 = 1030;
     const SETPIPE_SZ: u32 = 1031;
@@ -258,6 +262,13 @@ fn fcntl(fd: u32, command: u32, arg: u64, caller: &dyn Caller) -> Verdict {
             _ => PreferHome(Cause::Pins).if_balanced(caller),
         },
         ADD_SEALS | GET_SEALS => PreferHome(Cause::FileOperation),
+        // dnotify would see only this node's changes. The others may come first, and would then
+        // prevent the return.
+        NOTIFY | SETOWN | SETSIG | SETOWN_EX
+            if !caller.is_balanced() && type_of(fd, caller) == Some(FileType::Directory) =>
+        {
+            PreferHome(Cause::FileOperation)
+        }
         _ => unsupported(caller),
     }
 }

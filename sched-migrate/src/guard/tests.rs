@@ -34,6 +34,7 @@ pub(super) const FILE: u64 = 3;
 pub(super) const LOCAL_PIPE: u64 = 4;
 pub(super) const NETLINK: u64 = 5;
 pub(super) const SIGNALLING: u64 = 55;
+pub(super) const DIRECTORY: u64 = 56;
 
 impl Caller for Fake<'_> {
     fn is_balanced(&self) -> bool {
@@ -54,7 +55,7 @@ impl Caller for Fake<'_> {
             TERMINAL => FileClass::Terminal,
             PIPE | NETLINK | SIGNALLING => FileClass::Remote,
             LOG => FileClass::RemoteRegular,
-            FILE => FileClass::Holonfs,
+            FILE | DIRECTORY => FileClass::Holonfs,
             _ => FileClass::Local,
         }
     }

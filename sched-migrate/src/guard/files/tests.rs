@@ -2,8 +2,8 @@ use super::{
     super::{
         check,
         tests::{
-            in_any_job, syscall, verdict, Fake, FILE, LOCAL_PIPE, LOG, MOVED, NETLINK, PIPE,
-            SIGNALLING, TERMINAL, UNBALANCED,
+            in_any_job, syscall, verdict, Fake, DIRECTORY, FILE, LOCAL_PIPE, LOG, MOVED, NETLINK,
+            PIPE, SIGNALLING, TERMINAL, UNBALANCED,
         },
     },
     forward, Cause, Descriptor, FileType, Home, Local, PreferHome, Request, FIONREAD,
@@ -19,6 +19,7 @@ pub(in crate::guard) fn descriptor(fd: u32, ioctl: Option<u32>) -> Option<Descri
         NETLINK => (FileType::Socket, true),
         LOG => (FileType::Regular, true),
         FILE => (FileType::Regular, false),
+        DIRECTORY => (FileType::Directory, false),
         LOCAL_PIPE => (FileType::Pipe, false),
         _ => return None,
     };
@@ -73,6 +74,16 @@ fn rare_calls_take_only_a_balanced_job_home() {
     assert_eq!(verdict("flock", &[LOCAL_PIPE]), PreferHome(Cause::Pins));
     assert_eq!(in_any_job("inotify_add_watch", &[PIPE], &[]), Home(Cause::FileOperation));
     assert_eq!(in_any_job("ioctl", &[TERMINAL, 0x540e], &[]), Home(Cause::JobControl));
+}
+
+#[test]
+fn dnotify_is_set_up_at_home_in_every_job() {
+    for command in [1026, 8, 10, 15] {
+        let call = syscall("fcntl", &[DIRECTORY, command]);
+        assert_eq!(check(&call, &MOVED), Home(Cause::FileOperation), "{command}");
+        assert_eq!(check(&call, &UNBALANCED), PreferHome(Cause::FileOperation), "{command}");
+        assert_eq!(check(&syscall("fcntl", &[FILE, command]), &UNBALANCED), Local, "{command}");
+    }
 }
 
 #[test]
