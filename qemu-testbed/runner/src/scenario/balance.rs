@@ -31,11 +31,11 @@ use crate::support::software;
 use crate::support::tasks::{four_tasks, number_of, tasks};
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("balance-guard", |cluster| play(cluster, "balance/guard.py")).packaged(),
+    long("balance-guard", |cluster| play(cluster, "balance/guard.py")).packaged(),
     long("balance-kernel-files", kernel_files::run).packaged(),
     long("balance-forwarded", forwarded::run).packaged(),
     long("balance-numa-policies", memory_policies::run).packaged(),
-    quick("balance-semaphores", pools::semaphores).packaged(),
+    long("balance-semaphores", pools::semaphores).packaged(),
     long("balance-shared-memory", pools::shared_memory).packaged(),
     long("balance-transfers-moved", transfers::moved).packaged(),
     long("balance-transfers-saved", transfers::saved).packaged(),

@@ -15,7 +15,7 @@ use crate::support::scripts::{play, play_with};
 use crate::switch::Faults;
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("files-twins", short_twins),
+    long("files-twins", short_twins),
     long("files-cases", |cluster| play(cluster, "files/cases.py")),
     long("files-coherence", |cluster| unprotected(cluster, || play(cluster, "files/coherence.py"))),
     long("files-shortcuts", |cluster| play(cluster, "files/shortcuts.py")),

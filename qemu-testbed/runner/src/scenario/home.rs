@@ -18,7 +18,7 @@ use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{self, script_on};
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("home-move", move_and_return),
+    long("home-move", move_and_return),
     quick("home-displaced-return", |cluster| with_nfs(cluster, SERVER, displaced::round_trip)),
     long("home-displaced-limits", displaced::limits),
     long("home-displaced-interrupted", displaced::interrupted),
@@ -43,7 +43,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
     long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
-    long("carry-results", carried::results).packaged(),
+    quick("carry-results", carried::results).packaged(),
     long("carry-directory", carried::directory).packaged(),
     long("carry-kept", carried::kept).packaged(),
     long("carry-full-disk", carried::full_disk).packaged(),

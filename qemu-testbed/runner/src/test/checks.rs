@@ -26,8 +26,18 @@ const TEST_PROGRAMS: [(&str, &str); 5] = [
     ("python3", "/usr/bin/python3"),
 ];
 
-/// Runs the selected checks that have no result yet.
-pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Result<()> {
+/// Cargo's arguments for `lint` and `unit`.
+pub(super) const LINT: &[&str] =
+    &["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"];
+pub(super) const UNIT: &[&str] = &["test", "--workspace", "--no-fail-fast"];
+
+/// Runs the selected checks that have no result yet. `option` is one more for `cargo test`.
+pub(super) fn run(
+    tally: &mut Tally,
+    selected: &[&str],
+    option: Option<&str>,
+    consent: Consent,
+) -> Result<()> {
     for name in NAMES {
         if !selected.contains(name) || !tally.is_pending(name, None) {
             continue;
@@ -39,12 +49,12 @@ pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Res
         let started = Instant::now();
         match *name {
             "format" => tally.note(name, None, started, cargo(&["fmt", "--all", "--check"]))?,
-            "lint" => tally.note(name, None, started, lint())?,
+            "lint" => tally.note(name, None, started, cargo(LINT))?,
             "lint-module" => tally.note(name, None, started, lint_module(consent))?,
             "scripts" => tally.note(name, None, started, scripts::lint(consent))?,
             "tidy" => tally.note(name, None, started, tidy())?,
             "lintian" => tally.note(name, None, started, lintian::check(consent))?,
-            _ => tally.add(unit(consent)?)?,
+            _ => tally.add(unit(option, consent)?)?,
         }
         tally.save()?;
     }
@@ -54,10 +64,6 @@ pub(super) fn run(tally: &mut Tally, selected: &[&str], consent: Consent) -> Res
 /// `cargo xtask check`, with the features of the whole workspace, which are compiled already.
 fn tidy() -> Result<()> {
     cargo(&["run", "--quiet", "--bin", "xtask", "--", "check"])
-}
-
-fn lint() -> Result<()> {
-    cargo(&["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"])
 }
 
 /// The module's crates are a workspace of their own. Clippy does not link, so the host's target and
@@ -76,14 +82,19 @@ fn cargo(args: &[&str]) -> Result<()> {
     process::run(Command::new("cargo").current_dir(place::repo()).args(args))
 }
 
+/// Installs the programs that `unit` needs.
+pub(super) fn prepare_unit(consent: Consent) -> Result<()> {
+    TEST_PROGRAMS.into_iter().try_for_each(|(package, program)| {
+        host::require(package, || Path::new(program).exists(), consent)
+    })
+}
+
 /// Runs the workspace's tests, each of which counts as one case.
-fn unit(consent: Consent) -> Result<Record> {
-    for (package, program) in TEST_PROGRAMS {
-        host::require(package, || Path::new(program).exists(), consent)?;
-    }
+fn unit(option: Option<&str>, consent: Consent) -> Result<Record> {
+    prepare_unit(consent)?;
     let started = Instant::now();
     let mut command = Command::new("cargo");
-    command.current_dir(place::repo()).args(["test", "--workspace", "--no-fail-fast"]);
+    command.current_dir(place::repo()).args(UNIT).args(option);
     let mut child = command.stdout(Stdio::piped()).spawn().context("run cargo")?;
     let stdout = child.stdout.take().context("no pipe")?;
     let (mut passed, mut failures) = (0, Vec::new());

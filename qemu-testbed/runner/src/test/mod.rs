@@ -1,7 +1,8 @@
-//! `cargo testbed test`: checks on the host (`checks`, `scripts`), then scenarios on guests
-//! (`guests`). `select` chooses them, with `changed` and `shards`. `tally` counts the results, and
-//! `results` records them per commit.
+//! `cargo testbed test`: checks on the host (`checks`, `scripts`) and scenarios on guests
+//! (`guests`), which `ahead` overlaps. `select` chooses them, with `changed` and `shards`. `tally`
+//! counts the results, and `results` records them per commit.
 
+mod ahead;
 mod changed;
 mod checks;
 mod guests;
@@ -17,6 +18,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ahead::Ahead;
 use anyhow::{bail, Result};
 use results::Results;
 pub(crate) use select::select;
@@ -42,15 +44,28 @@ pub(crate) fn run(dir: &Path, args: &cli::Test, consent: Consent) -> Result<Exit
     if needs_guests {
         host::prepare(consent)?;
     }
-    // The host checks run meanwhile: the image and the module each keep one CPU busy for minutes.
-    thread::scope(|scope| {
+    // A run that may stop before its last scenario must not put any check behind them.
+    let may_stop = args.resumes() || args.budget.is_some() || args.keep || args.reuse;
+    let overlaps = needs_guests && names.contains(&"unit") && !may_stop;
+    let (late, early): (Vec<_>, Vec<_>) =
+        names.iter().copied().partition(|name| overlaps && ahead::CHECKS.contains(name));
+    if overlaps {
+        checks::prepare_unit(consent)?;
+    }
+    // Host checks run meanwhile: the image and the module each keep one CPU busy for minutes.
+    let ahead = thread::scope(|scope| {
         let build = || build::with_template(consent, Some(guests::SIZE.shape())).map(drop);
         let building = needs_guests.then(|| scope.spawn(build));
-        checks::run(&mut tally, &names, consent)?;
+        checks::run(&mut tally, &early, None, consent)?;
         let built = building.map_or(Ok(Ok(())), thread::ScopedJoinHandle::join);
-        built.unwrap_or_else(|_| bail!("the thread that builds the guests' packages panicked"))
+        built.unwrap_or_else(|_| bail!("the thread that builds the guests' packages panicked"))?;
+        overlaps.then(Ahead::start).transpose()
     })?;
     plan.run(dir, &mut tally)?;
+    if let Some(mut ahead) = ahead {
+        let replay = ahead.finish()?;
+        checks::run(&mut tally, &late, Some(&replay), consent)?;
+    }
     if args.save_durations {
         shards::save_durations(tally.records(), &select::full_set())?;
     }
