@@ -199,6 +199,9 @@ impl Plan {
             Ok(cluster) => (Some(cluster), Ok(())),
             Err(error) => (None, Err(error)),
         };
+        if cluster.is_none() {
+            evidence::save(None, dir);
+        }
         let mut tally = lock(tally);
         if cluster.is_none() && self.keep {
             tally.stop();
