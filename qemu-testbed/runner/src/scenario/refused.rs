@@ -83,6 +83,11 @@ while True:
         done.write(".")
 "#;
 
+/// Starts a move from node1 to node2 with [`ASK`].
+fn ask_for_move(cluster: &Cluster, id: &str) -> Result<()> {
+    cluster.sh(1, &format!("python3 -S /root/ask.py {} 1", id.replace('.', " "))).map(drop)
+}
+
 fn put(cluster: &Cluster, node: usize, name: &str, text: &str) -> Result<()> {
     cluster.sh(node, &format!("cat > /root/{name} <<'END'\n{text}END")).map(drop)
 }
@@ -120,7 +125,7 @@ fn refused_by_kernel(cluster: &Cluster, id: &str) -> Result<()> {
         format!("clusterctl events | grep -c 'migrate-failed *{id} .*(target-cordoned)'; true");
     let told = || -> Result<u64> { Ok(cluster.sh(1, &line)?.parse()?) };
     let told_before = told()?;
-    cluster.sh(1, &format!("python3 /root/ask.py {} 1", id.replace('.', " ")))?;
+    ask_for_move(cluster, id)?;
     eventually("the target's kernel to refuse", SOON, || {
         Ok((counters::read(cluster, 2, "moves/refused_cordoned")? == before + 1).then_some(()))
     })?;
@@ -172,9 +177,8 @@ fn fails_after(cluster: &Cluster, id: &str, change: &str) -> Result<String> {
     let before = failures()?.len();
     let offered = until_changed(OFFERED, counters::read(cluster, 2, OFFERED)?);
     cluster.sh(2, "systemctl kill --kill-whom=main -s STOP holond")?;
-    let changed = cluster
-        .sh(1, &format!("python3 -S /root/ask.py {} 1", id.replace('.', " ")))
-        .and_then(|_| cluster.sh(2, &offered))
+    let changed = ask_for_move(cluster, id)
+        .and_then(|()| cluster.sh(2, &offered))
         .and_then(|_| obey(cluster, change));
     cluster.sh(2, "systemctl kill --kill-whom=main -s CONT holond")?;
     changed?;
