@@ -16,6 +16,7 @@ use crate::support::homes::{move_and_return, Project, Worker, SERVER};
 use crate::support::nfs::with_nfs;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{self, script_on};
+use crate::support::upgrades::build_other_release;
 
 pub(crate) const ALL: &[Scenario] = &[
     long("home-move", move_and_return),
@@ -39,7 +40,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-sockets-refused", |cluster| {
         scripts::play(cluster, "home/sockets.py outside refusals netlink rights")
     }),
-    long("home-upgrade", upgrade::each_node),
+    long("home-upgrade", upgrade::each_node).prepared_by(build_other_release),
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
     long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
+use crate::support::upgrades::build_other_release;
 
 /// Scenarios for a cluster that uses WireGuard.
 pub(crate) const ENCRYPTED: &[Scenario] =
@@ -173,7 +174,7 @@ const ORDER: &[&[Scenario]] = &[
         long("checkpoint-restorable", exported::restorable).packaged(),
         long("checkpoint-changes", exported::changes).packaged(),
         long("checkpoint-save", saving::run).packaged(),
-        long("checkpoint-reboot", exported::reboot),
+        long("checkpoint-reboot", exported::reboot).prepared_by(build_other_release),
     ],
     runtime::ALL,
     moves::kernels::ALL,

@@ -21,6 +21,11 @@ pub(crate) fn replace(cluster: &Cluster, node: usize, paths: &str, change: i32) 
     cluster.sh(node, &line).map(drop)
 }
 
+/// Builds what [`boot_other_release`] needs. For `Scenario::prepared_by`.
+pub(crate) fn build_other_release() -> Result<()> {
+    build::for_previous_kernel().map(drop)
+}
+
 /// Reboots a node into the previous kernel, with a module that claims the next cluster version.
 pub(crate) fn boot_other_release(cluster: &mut Cluster, node: usize) -> Result<()> {
     let (image, module) = build::for_previous_kernel()?;

@@ -2,17 +2,16 @@
 
 use anyhow::{ensure, Context, Result};
 
-use crate::build;
 use crate::support::cluster::{Cluster, PROGRAMS};
 use crate::support::homes::move_and_return;
 use crate::support::module::reload;
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, Scenario};
 use crate::support::scripts::play;
-use crate::support::upgrades::boot_other_release;
+use crate::support::upgrades::{boot_other_release, build_other_release};
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("move-between-kernels", mixed).prepared_by(|| build::for_previous_kernel().map(drop)),
+    long("move-between-kernels", mixed).prepared_by(build_other_release),
     long("move-task-work-fallback", task_work_fallback),
 ];
 
