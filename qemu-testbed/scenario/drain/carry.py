@@ -15,6 +15,12 @@ from login import LIMIT, SSH, account, allow_logins, eventually, login_jobs, sam
 HOME = Path("/home/user")
 WORK = HOME / "carry-work"
 APPEND = f"perl {HOME}/carry-append.pl"
+# Shows whether a login has had no job, has lost its job, or has lost its program.
+LOGIN_STATE = (
+    f"exec 2>&1; set -x; tail -n 3 {WORK}/nohup.out; ps -u user -o pid,stat,cgroup:80,args;"
+    " clusterctl job list --all | tail -n 4; clusterctl events | tail -n 12; clusterctl node list;"
+    " journalctl -q -o short-monotonic -n 50; true"
+)
 
 
 def as_user(line, directory=HOME):
@@ -51,10 +57,13 @@ def start(name, directory):
 
 def nohup(command):
     """Starts a command in an interactive login, logs out, and returns the job."""
-    typed = f"cd {WORK}\nnohup {command} &\nuntil [ -s nohup.out ]; do sleep 1; done; exit\n"
-    ssh = [SSH[0], "-tt", *SSH[1:]]
-    subprocess.run(ssh, input=typed.encode(), capture_output=True, timeout=LIMIT, check=True)
-    (job,) = (row["job"] for row in login_jobs())
+    typed = f"cd {WORK}\nnohup {command} &\nuntil [ -s nohup.out ]; do sleep 1; done\n"
+    typed += "echo init: $(cat /proc/1/comm); exit\n"
+    ssh, keys = [SSH[0], "-tt", *SSH[1:]], typed.encode()
+    done = subprocess.run(ssh, input=keys, capture_output=True, timeout=LIMIT, check=False)
+    jobs = [row["job"] for row in login_jobs()]
+    assert (done.returncode, len(jobs)) == (0, 1), f"{done}\n{sh(LOGIN_STATE)}"
+    (job,) = jobs
     eventually("the logout", lambda: len(rows(job)) == 1)
     return job
 
