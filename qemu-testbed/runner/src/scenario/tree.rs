@@ -4,7 +4,7 @@ use anyhow::{ensure, Result};
 
 use crate::process::quote;
 use crate::support::builds::{local_digest, DIGEST, FRESH};
-use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 use crate::support::counters::{self, until_changed, STARTED};
 use crate::support::module::skips;
 use crate::support::resting::Resting;
@@ -183,6 +183,8 @@ fn numbers(cluster: &mut Cluster) -> Result<()> {
 /// A script, its orphan, an encoder with threads and a build leave a node, which is switched off.
 fn drain(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
+    // From another node, this copy takes minutes under emulation.
+    cluster.sh(1, &as_user(FRESH))?;
     let count = "i=0; until [ -e go ]; do i=$(expr $i + 1); echo $i; sleep 0.5; done";
     let counted = format!("{count} >list; seq $i | cmp - list");
     // xz makes a Landlock sandbox.
@@ -198,7 +200,7 @@ fn drain(cluster: &mut Cluster) -> Result<()> {
         ),
         format!(
             "echo ready; {BEGIN}; \
-                 (cd; {FRESH}; cd build; make -sj4 $(cat targets)) && cd && {DIGEST} && echo ok"
+                 (cd; cd build; make -sj4 $(cat targets)) && cd && {DIGEST} && echo ok"
         ),
     ];
     let jobs = scripts.iter().map(|it| Resting::start(cluster, it)).collect::<Result<Vec<_>>>()?;
@@ -210,7 +212,7 @@ fn drain(cluster: &mut Cluster) -> Result<()> {
     })?;
     let said = cluster.sh(1, "clusterctl drain node2 --timeout 15m 2>&1")?;
     ensure!(said.contains("safe to power off: yes") && said.contains("make -sj4"), "{said}");
-    cluster.sh(2, "systemd-run --on-active=1 poweroff -ff")?;
+    cluster.instance_again()?.kill(2)?;
     cluster.sees_up(1, 2)?;
     let said = jobs.into_iter().map(Resting::finish).collect::<Result<Vec<_>>>()?;
     ensure!(said[2].contains(&wanted), "the build's bytes differ from a local one's: {}", said[2]);
