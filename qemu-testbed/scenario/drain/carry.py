@@ -19,7 +19,7 @@ APPEND = f"perl {HOME}/carry-append.pl"
 LOGIN_STATE = (
     f"exec 2>&1; set -x; tail -n 3 {WORK}/nohup.out; ps -u user -o pid,stat,cgroup:80,args;"
     " clusterctl job list --all | tail -n 4; clusterctl events | tail -n 12; clusterctl node list;"
-    " journalctl -q -o short-monotonic -n 50; true"
+    " for part in '-u holond -n 15' '-k -n 5' '-n 30'; do journalctl -q $part; done; true"
 )
 
 
