@@ -53,8 +53,8 @@ pub enum Effect {
         attempt: AttemptId,
         /// The process.
         process: GlobalPid,
-        /// The target has failed to prepare. A file of the manifest that the process has closed
-        /// since then may be the cause, so that counts as incompatible too.
+        /// The target has failed to prepare. Unless a blocker explains that, the result is
+        /// incompatible, because the process may have changed and changed back.
         has_failed: bool,
     },
     /// Source: send the freeze image that was made at the freeze (for an exec, an empty one).

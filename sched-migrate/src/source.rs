@@ -242,12 +242,8 @@ impl Source {
             Work::Running => RunState::Stopped,
             Work::Exec | Work::PlacedAgain => RunState::Passed,
         };
-        if self.cause.is_some() && self.start.work == Work::Running && self.tries == 1 {
-            // The process may have changed and changed back, which the comparison cannot see.
-            return self.incompatible(cx);
-        }
         if let Some(failure) = self.cause {
-            // A refusal that stands, or an exec that was lost past its point of no return.
+            // An exec that was lost past its point of no return.
             self.give_up(failure, cx);
             return;
         }
@@ -282,8 +278,8 @@ impl Source {
             return self.give_up(Failure::ChangesTooFast, cx);
         }
         if self.tries > TRIES_THAWED_MAX {
-            // Nothing can have changed while it was frozen: the capture itself is at fault.
-            self.give_up(Failure::Capture { errno: 0 }, cx);
+            // Nothing can have changed while it was frozen: the target or the capture is at fault.
+            self.give_up(self.cause.unwrap_or(Failure::Capture { errno: 0 }), cx);
             return;
         }
         self.send_abort(Failure::Aborted, cx);
@@ -298,10 +294,10 @@ impl Source {
 
     /// The target gave up.
     pub(crate) fn refused(&mut self, failure: Failure, cx: &mut Context<'_>) {
-        let runs = self.start.work == Work::Running && self.hold == RunState::Runs;
-        if runs && self.phase == Phase::Preparing && failure.may_be_outdated() {
+        let has_run = self.start.work == Work::Running && !self.start.freezes_first;
+        if has_run && self.phase == Phase::Preparing && failure.may_be_outdated() {
             // The process may have outdated its manifest, for example by closing and removing a
-            // file as `rm -r` does. If the comparison finds a change, it is prepared again.
+            // file as `rm -r` does. Even after the last preparation, the freeze may name a blocker.
             self.cause = Some(failure);
             return self.prepared(cx);
         }

@@ -442,24 +442,35 @@ fn a_third_node_changes_nothing() {
 }
 
 #[test]
-fn a_lost_path_is_a_refusal_only_if_the_process_still_has_it() {
+fn a_lost_path_fails_the_restore_only_if_the_frozen_process_has_no_blocker() {
     let lost = Failure::Helper { step: sched_migrate::Step::Files, errno: 2 };
-    let mut node = mover();
-    let mut attempt = node.start(NOW, request(10, 1)).expect("a start");
-    let mut after = |compared: fn(&mut Mover, Instant, AttemptId)| {
+    let refuse = |node: &mut Mover, attempt: AttemptId| {
         let refused = Message::Refused(Refused { attempt, reason: lost.number() });
         node.handle_message(NOW, slot(1), refused);
-        assert!(matches!(effects(&mut node).pop(), Some(Effect::Freeze { has_failed: true, .. })));
-        compared(&mut node, NOW, attempt);
-        let last = effects(&mut node).pop();
-        if let Some(Effect::Prepare { attempt: next, .. }) = last {
+        assert!(matches!(effects(node).pop(), Some(Effect::Freeze { has_failed: true, .. })));
+    };
+    for failure in [lost, Failure::Ineligible] {
+        let mut node = mover();
+        let mut attempt = node.start(NOW, request(10, 1)).expect("a start");
+        for _ in 0..2 {
+            refuse(&mut node, attempt);
+            node.incompatible(NOW, attempt);
+            let Some(Effect::Prepare { attempt: next, .. }) = effects(&mut node).pop() else {
+                panic!("not prepared again, although it may have changed back")
+            };
             attempt = next;
         }
-        last
-    };
-    let first = after(Mover::frozen);
-    assert!(matches!(first, Some(Effect::Prepare { .. })), "it may have changed back");
-    assert!(matches!(after(Mover::frozen), Some(Effect::Report(it)) if it.result == Err(lost)));
+        refuse(&mut node, attempt);
+        if failure == lost {
+            node.incompatible(NOW, attempt);
+        } else {
+            node.capture_failed(NOW, attempt, failure);
+        }
+        let ended = effects(&mut node);
+        let thaws = ended.iter().filter(|it| matches!(it, Effect::Thaw { .. })).count();
+        let Some(Effect::Report(report)) = ended.last() else { panic!("no report in {ended:?}") };
+        assert_eq!((thaws, report.result, report.tries), (1, Err(failure), 3));
+    }
 }
 
 #[test]

@@ -164,6 +164,8 @@ pub(crate) fn compare(
     obstacles.map_or(Ok(()), |obstacles| Err(outgoing.record_obstacles(&obstacles)))?;
     if has_failed {
         check_paths(outgoing, &members)?;
+        // The image would take the threads' state, which a preparation without a thaw still needs.
+        return Ok(StepResult::Incompatible);
     }
     write_back(&members).map_err(dump_failure)?;
     *freezer.pairs.lock() = sigio::Pairs::of(&members).map_err(dump_failure)?;
