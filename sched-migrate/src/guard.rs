@@ -209,7 +209,9 @@ pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         Class::Home(cause) => Verdict::Home(cause),
     };
     match verdict {
-        Verdict::Local => own_state::check_descriptors(call, caller).unwrap_or(verdict),
+        Verdict::Local => own_state::check_descriptors(call, caller)
+            .or_else(|| sigio::check_owner(call, args, caller))
+            .unwrap_or(verdict),
         _ => verdict,
     }
 }

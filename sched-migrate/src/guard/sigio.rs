@@ -30,3 +30,29 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<
     };
     matches!(caller.file(fd), FileClass::Remote | FileClass::Terminal).then_some(verdict)
 }
+
+/// The verdict if the call gives a file an owner that this node's kernel may not find by its ID.
+pub(super) fn check_owner(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<Verdict> {
+    const F_SETOWN: u32 = 8;
+    const F_SETOWN_EX: u32 = 15;
+    const F_OWNER_PGRP: i32 = 2;
+    const FIOSETOWN: u32 = 0x8901;
+    const SIOCSPGRP: u32 = 0x8902;
+    let [_, command, argument, ..] = *args;
+    let field = |offset: u64| {
+        let mut bytes = [0; 4];
+        caller.read(argument.wrapping_add(offset), &mut bytes).then(|| i32::from_le_bytes(bytes))
+    };
+    // A negative owner is a process group.
+    let owner = match (call, int(command)) {
+        (Call::fcntl, F_SETOWN) => i32::from_le_bytes(int(argument).to_le_bytes()),
+        (Call::fcntl, F_SETOWN_EX) if field(0)? == F_OWNER_PGRP => field(4)?.wrapping_neg(),
+        (Call::fcntl, F_SETOWN_EX) => field(4)?,
+        (Call::ioctl, FIOSETOWN | SIOCSPGRP) => field(0)?,
+        _ => return None,
+    };
+    // Even if another process that leads a group runs here, members may be in a substitute for it.
+    let id = owner.unsigned_abs();
+    let is_here = id == 0 || id == caller.pid() || (owner > 0 && caller.runs_here(id));
+    (!is_here).then_some(Verdict::PreferHome(Cause::OtherProcess))
+}

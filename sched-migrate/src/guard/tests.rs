@@ -301,6 +301,31 @@ fn io_signals_of_a_remote_file_are_set_up_at_home() {
 }
 
 #[test]
+fn an_owner_that_may_be_on_another_node_is_set_at_home() {
+    let home = PreferHome(Cause::OtherProcess);
+    let here = [0_i32, 20, 21, -20].map(|owner| (owner, Local));
+    let elsewhere = [5_i32, -5, -21].map(|owner| (owner, home));
+    for (owner, wanted) in here.into_iter().chain(elsewhere) {
+        // An `f_owner_ex` is at address 0, and a plain owner at 8.
+        let memory = [if owner < 0 { 2 } else { 1 }, owner.abs(), owner].map(i32::to_le_bytes);
+        let caller = Fake { memory: memory.as_flattened(), ..UNBALANCED };
+        let value = u64::from(u32::from_le_bytes(owner.to_le_bytes()));
+        let calls = [
+            ("fcntl", [LOCAL_PIPE, 8, value]),
+            ("fcntl", [FILE, 8, value]),
+            ("fcntl", [LOCAL_PIPE, 15, 0]),
+            ("ioctl", [LOCAL_PIPE, 0x8901, 8]),
+            ("ioctl", [LOCAL_PIPE, 0x8902, 8]),
+        ];
+        for (name, args) in calls {
+            assert_eq!(check(&syscall(name, &args), &caller), wanted, "{name}{args:?}: {owner}");
+        }
+    }
+    assert_eq!(in_any_job("ioctl", &[LOCAL_PIPE, 0x8901], &[5, 0, 0, 0]), home);
+    assert_eq!(in_any_job("ioctl", &[LOCAL_PIPE, 0x8901], &[]), Local);
+}
+
+#[test]
 fn a_client_of_the_daemon_connects_at_home() {
     let connect =
         |name: &[u8]| in_any_job("connect", &[PIPE, 0, name.len().try_into().expect("fits")], name);
