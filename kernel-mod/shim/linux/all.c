@@ -151,6 +151,7 @@
 #include "task/syscall_guard.c"
 #include "task/syscall_recvmmsg.c"
 #include "task/syscall_restart.c"
+#include "task/syscall_rewound.c"
 #include "task/syscall_timeout.c"
 #include "task/syscall_transfer.c"
 #include "task/task_work.c"

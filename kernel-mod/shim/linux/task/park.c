@@ -222,6 +222,7 @@ static void park_run(struct callback_head *work)
 	ends = data && kapi_parked(data);
 	if (!ends) {
 		holon_timeout_resume();
+		holon_rewound_mark();
 		/* Only the last request does this, or it and the transfer could both give way. */
 		if (kpi_current_exiting() || !holon_task_work_is_queued(park_run))
 			holon_transfer_resume();

@@ -222,13 +222,16 @@ int kpi_syscall_guard_init(void)
 {
 	for_each_kernel_tracepoint(guard_match, NULL);
 	/* The probe sleeps in requests to the home. */
-	return guard_point && tracepoint_is_faultable(guard_point) ? 0 : -ENOENT;
+	if (!guard_point || !tracepoint_is_faultable(guard_point))
+		return -ENOENT;
+	return holon_rewound_init();
 }
 
 /* Jobs that are unregistered after this call no longer schedule the work. */
 void kpi_syscall_guard_fini(void)
 {
 	holon_timeout_fini();
+	holon_rewound_fini();
 	disable_delayed_work_sync(&guard_sweep);
 	disable_delayed_work_sync(&guard_stop);
 	holon_exempt_fini();

@@ -44,6 +44,13 @@ struct timed_work {
 struct timed_work *holon_timed_work_new(task_work_func_t func);
 void holon_timed_work_free(struct timed_work *timed);
 
+/* --- syscall_rewound.c --- */
+
+/* Has a signal handler end the call that the caller is about to make again, as if it still ran. */
+void holon_rewound_mark(void);
+int holon_rewound_init(void);
+void holon_rewound_fini(void); /* the caller waits for running probes */
+
 /* --- syscall_transfer.c --- */
 
 /* Whether the registers could be those of a blocking transfer that was cut short. */
