@@ -11,6 +11,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("balance-relatives", |cluster| play(cluster, "signals/compare.py relatives.py"))
         .packaged(),
     long("balance-waits", |cluster| play(cluster, "signals/compare.py waits.py")).packaged(),
+    long("balance-rewound", |cluster| play(cluster, "signals/compare.py rewound.py")).packaged(),
     long("balance-returns", |cluster| play(cluster, "balance/guard.py --all")).packaged(),
     long("balance-intercepted", intercepted),
 ];
