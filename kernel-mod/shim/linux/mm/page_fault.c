@@ -9,15 +9,77 @@
  * the mmap lock. Otherwise a slow peer would block tasks that do not need the page. The access then
  * faults again. Migration starts only when the data is local, so no migration entry exists during a
  * network round trip.
+ *
+ * A waiting task keeps its reference, and migration fails if a page has any that it cannot account
+ * for. Waiting for those references to go does not work: each task needs the page lock to leave the
+ * handler, and competes for it with all those that have left and fault again. The waiters are
+ * therefore listed, and the task that installs the page discounts their references.
  */
 #include <linux/delay.h>
 #include <linux/gfp.h>
+#include <linux/hash.h>
 #include <linux/highmem.h>
+#include <linux/jiffies.h>
+#include <linux/list_bl.h>
 #include <linux/mmap_lock.h>
 #include <linux/sched/signal.h>
 #include <linux/slab.h>
 
 #include "internal.h"
+
+#define FAULT_WAITERS_BITS 10
+/* How often an install backs off before it sleeps for whole jiffies, and its longest wait. */
+#define FAULT_SHORT_SLEEPS 16
+#define FAULT_DRAIN_JIFFIES HZ
+
+struct fault_task {
+	struct kpi_fault fault;
+	struct page *page;
+	struct hlist_bl_node waiting;
+};
+
+/*
+ * The tasks that have unlocked their device page and still have its reference, hashed by the page.
+ * A task is added and removed with the page locked, so the lock's holder sees a stable number.
+ */
+static struct hlist_bl_head fault_waiters[1 << FAULT_WAITERS_BITS];
+
+static struct hlist_bl_head *fault_bucket(const struct page *page)
+{
+	return &fault_waiters[hash_ptr(page, FAULT_WAITERS_BITS)];
+}
+
+static void fault_add_waiter(struct fault_task *task)
+{
+	struct hlist_bl_head *bucket = fault_bucket(task->page);
+
+	hlist_bl_lock(bucket);
+	hlist_bl_add_head(&task->waiting, bucket);
+	hlist_bl_unlock(bucket);
+}
+
+static void fault_remove_waiter(struct fault_task *task)
+{
+	struct hlist_bl_head *bucket = fault_bucket(task->page);
+
+	hlist_bl_lock(bucket);
+	hlist_bl_del(&task->waiting);
+	hlist_bl_unlock(bucket);
+}
+
+static int fault_count_waiters(const struct page *page)
+{
+	struct hlist_bl_head *bucket = fault_bucket(page);
+	struct hlist_bl_node *node;
+	struct fault_task *task;
+	int count = 0;
+
+	hlist_bl_lock(bucket);
+	hlist_bl_for_each_entry(task, node, bucket, waiting)
+		count += task->page == page;
+	hlist_bl_unlock(bucket);
+	return count;
+}
 
 /* Returns the arguments for migrating only the faulting page. */
 static struct migrate_vma fault_args(struct vm_fault *vmf, unsigned long *src, unsigned long *dst)
@@ -98,11 +160,7 @@ void kpi_fault_sleep_tick(void)
 	schedule_timeout_killable(1);
 }
 
-/*
- * Other tasks that waited for the same page hold references that block its migration, and must
- * retake the page lock before they can drop them. This can take several attempts, so sleeping for a
- * jiffy each time would be too slow.
- */
+/* A transient reference is usually gone within microseconds, so a jiffy would be too long. */
 void kpi_fault_backoff(void)
 {
 	usleep_range(50, 100);
@@ -152,9 +210,29 @@ struct page *kpi_fault_alloc_page(const struct kpi_fault *fault)
 	return alloc_page_vma(gfp, vmf->vma, vmf->address);
 }
 
-int kpi_fault_install(const struct kpi_fault *fault, struct page *page)
+/*
+ * Waits until only the mappings, this fault and `waiters` refer to the locked device page. A task
+ * that leaves the handler unlocks the page before it drops its reference, and can be preempted in
+ * between. No fault takes a reference while the page stays locked, whereas each repeated access
+ * could leave another such task behind.
+ */
+static void fault_drain_references(struct folio *folio, int waiters)
 {
-	struct vm_fault *vmf = fault->vmf;
+	unsigned long end = jiffies + FAULT_DRAIN_JIFFIES;
+	int sleeps = 0;
+
+	while (folio_ref_count(folio) > folio_mapcount(folio) + 1 + waiters) {
+		if (fatal_signal_pending(current) || time_after(jiffies, end))
+			return;
+		if (sleeps++ < FAULT_SHORT_SLEEPS)
+			kpi_fault_backoff();
+		else
+			kpi_fault_sleep_tick();
+	}
+}
+
+static int fault_migrate(struct vm_fault *vmf, struct page *page)
+{
 	unsigned long src = 0, dst = 0;
 	struct migrate_vma args = fault_args(vmf, &src, &dst);
 	int result = KPI_INSTALL_BUSY;
@@ -181,6 +259,25 @@ int kpi_fault_install(const struct kpi_fault *fault, struct page *page)
 	return result;
 }
 
+int kpi_fault_install(const struct kpi_fault *fault, struct page *page)
+{
+	struct vm_fault *vmf = fault->vmf;
+	struct folio *folio = page_folio(vmf->page);
+	int waiters = fault_count_waiters(vmf->page);
+	int result;
+
+	if (!fault->nowait)
+		fault_drain_references(folio, waiters);
+	/*
+	 * The waiters cannot drop their references without the page lock, which migration leaves
+	 * with the faulting task. This task's reference keeps the page alive for them meanwhile.
+	 */
+	folio_ref_sub(folio, waiters);
+	result = fault_migrate(vmf, page);
+	folio_ref_add(folio, waiters);
+	return result;
+}
+
 /* Whether the handler may drop the mmap lock and return VM_FAULT_RETRY. */
 static bool fault_may_unlock(const struct vm_fault *vmf)
 {
@@ -192,6 +289,7 @@ void kpi_fault_unlock(struct kpi_fault *fault)
 	struct vm_fault *vmf = fault->vmf;
 
 	fault->unlocked = 1;
+	fault_add_waiter(container_of(fault, struct fault_task, fault));
 	unlock_page(vmf->page);
 	if (fault_may_unlock(vmf))
 		mmap_read_unlock(vmf->vma->vm_mm);
@@ -199,18 +297,22 @@ void kpi_fault_unlock(struct kpi_fault *fault)
 
 static vm_fault_t fault_call_pager(struct vm_fault *vmf)
 {
-	struct kpi_fault fault = {
-		.tag = holon_pool_tag(vmf->page),
-		.addr = vmf->address & PAGE_MASK,
-		.mm = (unsigned long)vmf->vma->vm_mm,
-		.vmf = vmf,
-		.nowait = !!(vmf->flags & FAULT_FLAG_RETRY_NOWAIT),
+	struct fault_task task = {
+		.fault = {
+			.tag = holon_pool_tag(vmf->page),
+			.addr = vmf->address & PAGE_MASK,
+			.mm = (unsigned long)vmf->vma->vm_mm,
+			.vmf = vmf,
+			.nowait = !!(vmf->flags & FAULT_FLAG_RETRY_NOWAIT),
+		},
+		.page = vmf->page,
 	};
-	int rc = kapi_mm_page_fault(&fault);
+	int rc = kapi_mm_page_fault(&task.fault);
 
-	if (fault.unlocked) {
+	if (task.fault.unlocked) {
 		/* The kernel expects the page locked. Its reference has kept the page alive. */
 		lock_page(vmf->page);
+		fault_remove_waiter(&task);
 		if (fault_may_unlock(vmf))
 			return VM_FAULT_RETRY;
 	}
