@@ -173,7 +173,9 @@ pub fn shard_of(request: RequestId) -> u8 {
     shard
 }
 
-fn entry_of(request: RequestId) -> usize {
+/// Extracts the index in its table from a request ID. No two pending requests share one.
+#[must_use]
+pub fn entry_of(request: RequestId) -> usize {
     let [_, entry, ..] = request.0.to_le_bytes();
     usize::from(entry)
 }

@@ -2,7 +2,7 @@
 
 use netproto::msg::page::{GetFlags, PageData, PageStatus};
 use netproto::{RequestId, Slot, SpaceId};
-use vm_remote::fetch::{shard_of, PageOutcome, PageRequest, Table};
+use vm_remote::fetch::{entry_of, shard_of, PageOutcome, PageRequest, Table};
 
 fn slot(number: u8) -> Slot {
     Slot::new(number).expect("a slot")
@@ -36,6 +36,15 @@ fn each_page_is_accepted_once() {
     assert!(fetch.is_finished());
     assert_eq!(payload, [12, 10, 11]);
     assert!(table.end(request).is_none());
+}
+
+#[test]
+fn pending_requests_have_distinct_entries_below_the_capacity() {
+    let mut table = table();
+    let requests = [1, 2, 3, 4].map(|page| table.begin(range(page, 1), Vec::new()).expect("room"));
+    assert_eq!(requests.map(entry_of), [0, 1, 2, 3]);
+    assert!(table.end(requests[2]).is_some());
+    assert_eq!(entry_of(table.begin(range(5, 1), Vec::new()).expect("room")), 2);
 }
 
 #[test]

@@ -183,7 +183,7 @@ fn wait_unlocked(space: &TargetSpace, shard: &Shard, request: RequestId) -> Resu
             Some(Step::Wait(timeout)) => {
                 let ready = || shard.is_finished(request) || space.is_lost();
                 shard
-                    .queue
+                    .fault_queue(request)
                     .wait(Mode::Killable, Some(to_core_duration(timeout)), ready)
                     .map_err(killed)?;
             }

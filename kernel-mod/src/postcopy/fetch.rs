@@ -37,7 +37,7 @@ use netproto::{
     Duration, Instant, RequestId, Slot, SpaceId,
 };
 use vm_remote::{
-    fetch::{shard_of, Fetch, PageOutcome, PageRequest, Table},
+    fetch::{entry_of, shard_of, Fetch, PageOutcome, PageRequest, Table},
     limits::FETCH_PAGES_MAX,
     reassembly::Reassembly,
     retry::{Policy, Retry, Step},
@@ -96,11 +96,14 @@ impl PageSet {
     }
 }
 
-/// One part of the request table, with its own lock and wait queue.
+/// One part of the request table, with its own lock and wait queues.
 pub(super) struct Shard {
     table: SpinLock<Table<PageSet>>,
     /// Woken when a request finishes, [`Self::end`] makes room, or an address space is lost.
     pub(super) queue: WaitQueue,
+    /// For each entry, the faults that wait for its request. Thousands may wait for one page, and
+    /// the replies to other requests must not wake them.
+    fault_queues: Vec<WaitQueue>,
     /// Orders the faults that have found the table full.
     pub(super) room_turn: Turn,
 }
@@ -118,11 +121,28 @@ impl Shard {
     fn new(number: u8) -> Result<Self> {
         let start = u64::from_le_bytes(clock::random()) >> 1;
         let table = Table::new(number, SHARD_LEN, start)?;
+        let mut fault_queues = Vec::new();
+        fault_queues.try_reserve_exact(usize::from(SHARD_LEN))?;
+        for _ in 0..SHARD_LEN {
+            fault_queues.push(WaitQueue::new()?);
+        }
         Ok(Self {
             table: SpinLock::new(lock_class!(c"holon-fetches"), table)?,
             queue: WaitQueue::new()?,
+            fault_queues,
             room_turn: Turn::new()?,
         })
+    }
+
+    /// The queue that is woken when `request` finishes or an address space is lost. An unfinished
+    /// request of a fault is removed only after its deadline, or when no fault can wait for it.
+    pub(super) fn fault_queue(&self, request: RequestId) -> &WaitQueue {
+        self.fault_queues.get(entry_of(request)).unwrap_or(&self.queue)
+    }
+
+    fn wake_finished(&self, request: RequestId) {
+        self.fault_queue(request).wake_all();
+        self.queue.wake_all();
     }
 
     /// Registers a request, which takes the pages out of `set`. If the shard is full, returns
@@ -374,7 +394,10 @@ impl Fetches {
 
     /// Wakes the waiters of all shards, so that they notice the loss of an address space.
     pub(super) fn wake_all(&self) {
-        self.shards.iter().for_each(|shard| shard.queue.wake_all());
+        for shard in &self.shards {
+            shard.fault_queues.iter().for_each(WaitQueue::wake_all);
+            shard.queue.wake_all();
+        }
     }
 
     /// Handles a fragment of an urgent page, or a status without data. Runs in softirq context.
@@ -414,7 +437,7 @@ impl Fetches {
             shared.keep_later(from, data.name(), copy);
         }
         if finished {
-            shard.queue.wake_all();
+            shard.wake_finished(data.request);
         }
     }
 
@@ -451,7 +474,7 @@ impl Fetches {
         let finished = accepted.finished;
         drop(table);
         if finished {
-            shard.queue.wake_all();
+            shard.wake_finished(data.request);
         }
         true
     }
