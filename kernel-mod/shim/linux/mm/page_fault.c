@@ -13,7 +13,9 @@
  * A waiting task keeps its reference, and migration fails if a page has any that it cannot account
  * for. Waiting for those references to go does not work: each task needs the page lock to leave the
  * handler, and competes for it with all those that have left and fault again. The waiters are
- * therefore listed, and the task that installs the page discounts their references.
+ * therefore listed, and the task that installs the page discounts their references. They cannot
+ * simply drop them: the kernel unlocks and releases the page afterwards, by when it could have
+ * been reused.
  */
 #include <linux/delay.h>
 #include <linux/gfp.h>
@@ -28,9 +30,11 @@
 #include "internal.h"
 
 #define FAULT_WAITERS_BITS 10
-/* How often an install backs off before it sleeps for whole jiffies, and its longest wait. */
+/* How often a wait for transient references backs off before it sleeps for whole jiffies. */
 #define FAULT_SHORT_SLEEPS 16
-#define FAULT_DRAIN_JIFFIES HZ
+/* The longest such waits. Another task that splits keeps its reference until it has the lock. */
+#define FAULT_INSTALL_JIFFIES HZ
+#define FAULT_SPLIT_JIFFIES (HZ / 50)
 
 struct fault_task {
 	struct kpi_fault fault;
@@ -172,6 +176,30 @@ bool kpi_fault_is_dying(void)
 }
 
 /*
+ * Waits up to `timeout` jiffies until only the mappings, this fault and `waiters` refer to the
+ * locked device page. A task that leaves the handler unlocks the page before it drops its
+ * reference, and in between wakes all tasks that wait for the lock. No fault takes a reference
+ * while the page stays locked, whereas each repeated access could leave another such task behind.
+ */
+static void fault_drain_references(const struct vm_fault *vmf, int waiters, unsigned long timeout)
+{
+	struct folio *folio = page_folio(vmf->page);
+	unsigned long end = jiffies + timeout;
+	int sleeps = 0;
+
+	if (vmf->flags & FAULT_FLAG_RETRY_NOWAIT)
+		return;
+	while (folio_ref_count(folio) > folio_mapcount(folio) + 1 + waiters) {
+		if (fatal_signal_pending(current) || time_after(jiffies, end))
+			return;
+		if (sleeps++ < FAULT_SHORT_SLEEPS)
+			kpi_fault_backoff();
+		else
+			kpi_fault_sleep_tick();
+	}
+}
+
+/*
  * Faults are served one page at a time, so a huge device page is split and the access repeated.
  * migrate_vma_setup() splits the folio as a side effect; nothing is migrated.
  *
@@ -183,6 +211,7 @@ static vm_fault_t fault_split_folio(struct vm_fault *vmf)
 	unsigned long src = 0, dst = 0;
 	struct migrate_vma args = fault_args(vmf, &src, &dst);
 
+	fault_drain_references(vmf, 0, FAULT_SPLIT_JIFFIES);
 	/* do_huge_pmd_device_private() sets vmf->pte to NULL. */
 	if (!vmf->pte && !fault_split_pmd(vmf) && kpi_fault_is_dying())
 		return VM_FAULT_OOM;
@@ -208,27 +237,6 @@ struct page *kpi_fault_alloc_page(const struct kpi_fault *fault)
 	if (fault->nowait || !(vmf->flags & FAULT_FLAG_TRIED))
 		gfp &= ~__GFP_DIRECT_RECLAIM;
 	return alloc_page_vma(gfp, vmf->vma, vmf->address);
-}
-
-/*
- * Waits until only the mappings, this fault and `waiters` refer to the locked device page. A task
- * that leaves the handler unlocks the page before it drops its reference, and can be preempted in
- * between. No fault takes a reference while the page stays locked, whereas each repeated access
- * could leave another such task behind.
- */
-static void fault_drain_references(struct folio *folio, int waiters)
-{
-	unsigned long end = jiffies + FAULT_DRAIN_JIFFIES;
-	int sleeps = 0;
-
-	while (folio_ref_count(folio) > folio_mapcount(folio) + 1 + waiters) {
-		if (fatal_signal_pending(current) || time_after(jiffies, end))
-			return;
-		if (sleeps++ < FAULT_SHORT_SLEEPS)
-			kpi_fault_backoff();
-		else
-			kpi_fault_sleep_tick();
-	}
 }
 
 static int fault_migrate(struct vm_fault *vmf, struct page *page)
@@ -266,8 +274,7 @@ int kpi_fault_install(const struct kpi_fault *fault, struct page *page)
 	int waiters = fault_count_waiters(vmf->page);
 	int result;
 
-	if (!fault->nowait)
-		fault_drain_references(folio, waiters);
+	fault_drain_references(vmf, waiters, FAULT_INSTALL_JIFFIES);
 	/*
 	 * The waiters cannot drop their references without the page lock, which migration leaves
 	 * with the faulting task. This task's reference keeps the page alive for them meanwhile.
