@@ -63,7 +63,7 @@ static void rewound_fetch_pages(const struct pt_regs *regs)
 	holon_rseq_get(&state);
 	if (state.rseq)
 		fault_in_readable(u64_to_user_ptr(state.rseq), 1);
-	fault_in_readable(u64_to_user_ptr(regs->ip - SYSCALL_INSN_LEN), SYSCALL_INSN_LEN);
+	fault_in_readable((char __user *)regs->ip - SYSCALL_INSN_LEN, SYSCALL_INSN_LEN);
 }
 
 void holon_rewound_mark(void)
