@@ -24,6 +24,8 @@ pub struct Offer {
     pub pages: u64,
     /// How many of them the receiver has to copy during the freeze, which extends that further.
     pub copied: u64,
+    /// The number of threads that its manifests list, which also extends the timeouts.
+    pub threads: u64,
 }
 
 /// All messages other than image fragments.

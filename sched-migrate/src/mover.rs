@@ -75,6 +75,8 @@ pub struct Request {
     pub pages: u64,
     /// At most how many of them the target copies during the freeze, which extends that further.
     pub copied: u64,
+    /// About how many threads its tree has, which also extends the timeouts.
+    pub threads: u64,
 }
 
 /// Where a process's signals and reports go.
@@ -221,9 +223,20 @@ impl Mover {
         self.reserve_effects().map_err(no_memory)?;
         self.sources.reserve(1).map_err(no_memory)?;
         let (origin, epoch) = self.origin_and_epoch(process)?;
-        let Request { request, work, target, fetching, freezes_first, pages, copied, .. } = request;
-        let start =
-            Start { request, process, work, target, origin, epoch, freezes_first, pages, copied };
+        let Request { pages, copied, threads, .. } = request;
+        let Request { request, work, target, fetching, freezes_first, .. } = request;
+        let start = Start {
+            request,
+            process,
+            work,
+            target,
+            origin,
+            epoch,
+            freezes_first,
+            pages,
+            copied,
+            threads,
+        };
         let attempt = self.next_attempt();
         let source = Source::new(start, attempt, now);
         self.sources.insert(process, source).map_err(no_memory)?;

@@ -45,6 +45,7 @@ pub(crate) struct Start {
     pub(crate) freezes_first: bool,
     pub(crate) pages: u64,
     pub(crate) copied: u64,
+    pub(crate) threads: u64,
 }
 
 /// The kind of a migration.
@@ -149,7 +150,9 @@ impl Source {
 
     /// The timeouts for the size of its tree.
     pub(crate) const fn timing(&self, base: Timing) -> Timing {
-        base.for_pages(self.start.pages).with_copy(self.start.copied)
+        base.for_pages(self.start.pages)
+            .for_threads(self.start.threads)
+            .with_copy(self.start.copied)
     }
 
     /// The attempt that is under way.

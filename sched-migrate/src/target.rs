@@ -52,7 +52,9 @@ impl Target {
 
     /// The timeouts for the size of its tree.
     pub(crate) const fn timing(&self, base: Timing) -> Timing {
-        base.for_pages(self.offer.pages).with_copy(self.offer.copied)
+        base.for_pages(self.offer.pages)
+            .for_threads(self.offer.threads)
+            .with_copy(self.offer.copied)
     }
 
     /// The source node.

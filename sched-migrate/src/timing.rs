@@ -16,7 +16,8 @@ pub struct Timing {
     pub prepare: Duration,
     /// Source: the same for the last preparation, which the process waits for.
     pub prepare_stopped: Duration,
-    /// Source: until all threads have stopped. The driver enforces this one.
+    /// Source: until all threads have stopped. The driver enforces this one: see
+    /// [`Self::stop_time`].
     pub stop: Duration,
     /// Source: from asking the process to stop to its capture.
     pub freeze: Duration,
@@ -36,6 +37,9 @@ pub struct Timing {
     /// What each MiB that the target copies during the freeze adds to [`Self::commit`] and
     /// [`Self::apply`]. Few of its pages are in flight at once, and each is written by itself.
     pub copy_per_mib: Duration,
+    /// What each thread of a tree adds to a step. Every step creates, wakes or ends all threads,
+    /// and they then compete with it for the CPUs.
+    pub step_per_thread: Duration,
 }
 
 impl Timing {
@@ -54,6 +58,7 @@ impl Timing {
             step_per_mib: Duration::from_ms(2),
             fetch_per_mib: Duration::from_ms(10),
             copy_per_mib: Duration::from_ms(50),
+            step_per_thread: Duration::from_ms(4),
         }
     }
 
@@ -73,6 +78,32 @@ impl Timing {
         }
     }
 
+    /// The timeouts for a tree with this many threads.
+    pub const fn for_threads(self, threads: u64) -> Self {
+        let step = self.step_per_thread.times(threads);
+        Self {
+            // The threads of the last move resume while its memory is fetched.
+            fetch: self.fetch.plus(step),
+            // This may include a freeze as well as the restore.
+            prepare: self.prepare.plus(step.times(2)),
+            prepare_stopped: self.prepare_stopped.plus(step),
+            freeze: self.freeze.plus(step),
+            commit: self.commit.plus(step),
+            restore: self.restore.plus(step),
+            // This includes the freeze and the transfer of its image.
+            prepared: self.prepared.plus(step.times(2)),
+            apply: self.apply.plus(step),
+            ..self
+        }
+    }
+
+    /// How long after its start a freeze of this many threads gives up, if one of them was last
+    /// seen to stop at `progress`. A stuck thread thus holds the others no longer in a large tree
+    /// than in a small one, and a tree that keeps creating threads gains only a bounded time.
+    pub fn stop_time(self, threads: u64, progress: Duration) -> Duration {
+        self.stop.plus(progress.min(self.step_per_thread.times(threads)))
+    }
+
     /// The time for copying this many pages during the freeze.
     pub const fn copy_time(self, pages: u64) -> Duration {
         self.copy_per_mib.times(pages / PAGES_PER_MIB)
@@ -87,6 +118,11 @@ impl Timing {
     /// What this many pages add to the time that a requester allows for a whole move.
     pub const fn extra_for(self, pages: u64) -> Duration {
         self.fetch_per_mib.plus(self.step_per_mib.times(STEPS)).times(pages / PAGES_PER_MIB)
+    }
+
+    /// What this many threads add to that time: their share of each step, and of the fetch.
+    pub const fn extra_for_threads(self, threads: u64) -> Duration {
+        self.step_per_thread.times(STEPS + 1).times(threads)
     }
 
     /// Multiplies all timeouts by `factor`, for slow machines.
@@ -107,6 +143,23 @@ impl Timing {
             step_per_mib: scale(self.step_per_mib),
             fetch_per_mib: scale(self.fetch_per_mib),
             copy_per_mib: scale(self.copy_per_mib),
+            step_per_thread: scale(self.step_per_thread),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_freeze_lasts_while_threads_stop_but_not_for_ever() {
+        let limit = |threads, progress_ms| {
+            Timing::standard().stop_time(threads, Duration::from_ms(progress_ms)).as_ms()
+        };
+        assert_eq!(limit(4096, 0), 1000, "none has stopped");
+        assert_eq!(limit(4096, 50), 1050, "the last one is stuck");
+        assert_eq!(limit(4096, 10_000), 11_000, "they are slow");
+        assert!(limit(4096, 3_600_000) < 20_000 && limit(2, 900) < 1010, "new ones keep coming");
     }
 }

@@ -44,6 +44,7 @@ fn offer(count: u64, pid: u32) -> Offer {
         is_of_own_job: false,
         pages: 0,
         copied: 0,
+        threads: 0,
     }
 }
 
@@ -262,6 +263,7 @@ fn request(pid: u32, target: u8) -> Request {
         freezes_first: false,
         pages: 0,
         copied: 0,
+        threads: 0,
     }
 }
 
@@ -531,6 +533,33 @@ fn a_target_allows_time_for_the_size_of_a_tree() {
     pass(&mut node, &mut now, 60);
     node.handle_freeze_image(now, slot(1), large.attempt);
     pass(&mut node, &mut now, 60);
+    node.handle_timeout(node.poll_timeout().expect("a bound"));
+    assert!(matches!(effects(&mut node)[..], [Effect::Discard { .. }]));
+}
+
+#[test]
+fn both_sides_allow_time_for_the_threads_of_a_tree() {
+    let (mut node, mut now) = (mover(), NOW);
+    let asked = Request { fetching: true, threads: 4096, ..request(10, 1) };
+    let attempt = node.start(now, asked).expect("started");
+    pass(&mut node, &mut now, 70);
+    node.fetched(now, asked.process);
+    pass(&mut node, &mut now, 30);
+    node.handle_message(now, slot(1), Message::Prepared(Prepared { attempt }));
+    pass(&mut node, &mut now, 15);
+    node.frozen(now, attempt);
+    pass(&mut node, &mut now, 15);
+    node.handle_timeout(node.poll_timeout().expect("a bound"));
+    assert_eq!(ending(&mut node), Failure::Timeout);
+
+    let (mut node, mut now) = (mover(), NOW);
+    let many = Offer { threads: 4096, ..offer(1, 10) };
+    assert_eq!(refusal(&mut node, many), None);
+    pass(&mut node, &mut now, 15);
+    node.restored(now, many.attempt);
+    pass(&mut node, &mut now, 35);
+    node.handle_freeze_image(now, slot(1), many.attempt);
+    pass(&mut node, &mut now, 15);
     node.handle_timeout(node.poll_timeout().expect("a bound"));
     assert!(matches!(effects(&mut node)[..], [Effect::Discard { .. }]));
 }

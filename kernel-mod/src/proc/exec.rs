@@ -394,6 +394,7 @@ fn offer(
         freezes_first: false,
         pages: 0,
         copied: 0,
+        threads: 0,
     };
     let started = match proc.mover.lock().as_mut() {
         Some(mover) => mover.start(net::now(), request).map_err(|_| Errno::EBUSY).map(drop),

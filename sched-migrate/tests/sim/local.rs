@@ -31,9 +31,18 @@ impl World {
         match effect {
             Effect::Send { to, message } => self.send(at, to, Packet::Mover(message)),
             Effect::Prepare { attempt, process, kind, target, origin, epoch } => {
-                let (is_of_own_job, pages, copied) = (false, 0, 0);
-                let offer =
-                    Offer { attempt, process, kind, origin, epoch, is_of_own_job, pages, copied };
+                let (is_of_own_job, pages, copied, threads) = (false, 0, 0, 0);
+                let offer = Offer {
+                    attempt,
+                    process,
+                    kind,
+                    origin,
+                    epoch,
+                    is_of_own_job,
+                    pages,
+                    copied,
+                    threads,
+                };
                 let odds = self.odds.capture_fails;
                 match self.rng.one_in(odds) {
                     true => self.later(at, Local::CaptureFailed(attempt)),

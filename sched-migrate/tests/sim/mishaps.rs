@@ -144,6 +144,7 @@ impl World {
                 freezes_first: false,
                 pages: 0,
                 copied: 0,
+                threads: 0,
             };
             mover.start(now, asked).expect("a start");
             mover.ended(now, process);

@@ -36,6 +36,7 @@ impl World {
             freezes_first: false,
             pages: 0,
             copied: 0,
+            threads: 0,
         };
         let started = self.node(at).mover.start(now, asked);
         let life = self.node(at).life;

@@ -254,7 +254,7 @@ impl Balance {
                 return false;
             }
         };
-        let patience = self.node.time(executor::TOTAL_TIME + load::time_for_memory(&self.cluster));
+        let patience = self.node.time(executor::TOTAL_TIME + load::time_for_tree(&self.cluster));
         state.holds.prune(|id| processes.iter().any(|it| it.id == unit(id)), patience);
         state.watching = (!processes.is_empty()).then(Instant::now);
         state.balancer.set_peers(&self.cluster.all_up());

@@ -165,6 +165,7 @@ impl Assemblies {
             is_of_own_job: admission::is_of_own_job(proc, header.process),
             pages: 0,
             copied: 0,
+            threads: 0,
         };
         if header.offset == 0 {
             let refusal = with_mover(proc, |mover, _| mover.precheck(from, &offer)).flatten();
@@ -278,6 +279,8 @@ fn add_incoming(
     admission::admit(proc, offer.process, &manifests)?;
     let memories = || manifests.iter().filter_map(Manifest::memory);
     offer.pages = memories().map(|it| it.pagemap.pages()).sum();
+    let threads: usize = memories().map(|it| 1 + it.process_state.threads.len()).sum();
+    offer.threads = threads.min(THREADS_MAX) as u64;
     if !Mm::has_file_device_pages() {
         offer.copied = memories().flat_map(|it| it.written_file_pages()).map(|it| it.count).sum();
     }

@@ -6,7 +6,7 @@ use core::time::Duration;
 
 use ckpt::{limits::THREADS_MAX, object::thread::Thread};
 use kapi::{
-    alloc::shared,
+    alloc::{collected, shared},
     clock, lock_class,
     net::address::Gate,
     task::{
@@ -19,8 +19,8 @@ use kapi::{
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
-use netproto::{Epoch, GlobalPid, Slot};
-use sched_migrate::table::Table;
+use netproto::{time, Epoch, GlobalPid, Slot};
+use sched_migrate::{table::Table, Timing};
 
 use crate::{
     job::{self, address::JobAddress},
@@ -64,6 +64,8 @@ struct FrozenThread {
     task: Task,
     /// The PID of its process, if it is the main thread.
     leads: Option<u32>,
+    /// It has been asked to park.
+    is_requested: bool,
     /// The state that the thread has dumped, or `None` until it has parked.
     dumped: Option<Result<Box<Thread>>>,
     /// Pending signals that are in the image.
@@ -121,23 +123,26 @@ impl Freezer {
         })
     }
 
-    /// Freezes all threads of the tree, or fails with `ETIMEDOUT` after `limit_ns`. Runs on a
-    /// worker.
+    /// Freezes all threads of the tree, or fails with `ETIMEDOUT` after [`Timing::stop_time`]. Runs
+    /// on a worker.
     ///
     /// The scans converge because a parked thread creates no new ones. The child of a `vfork` keeps
     /// running until its parent can park.
-    pub(crate) fn freeze_all(self: &Arc<Self>, root: &Task, limit_ns: u64) -> Result {
-        let end_ns = clock::now_ns().saturating_add(limit_ns);
-        while clock::now_ns() < end_ns && self.state.lock().command.is_none() {
-            let (was_frozen, scan) = {
+    pub(crate) fn freeze_all(self: &Arc<Self>, root: &Task, timing: Timing) -> Result {
+        let began_ns = clock::now_ns();
+        let mut end_ns = began_ns.saturating_add(timing.stop.as_ns());
+        while clock::now_ns() < end_ns && !self.is_over() {
+            let (was_frozen, parked, scan) = {
                 let mut state = self.state.lock();
                 state.scans += 1;
-                (state.requested == 0, state.scans)
+                (state.requested == 0, state.parked, state.scans)
             };
             let (mut has_requested, mut is_changing) = (false, false);
-            self.threads.lock().retain(|_, thread| !thread.is_killed);
-            for relative in root.relatives(THREADS_MAX)? {
+            let all = root.relatives(THREADS_MAX)?;
+            self.update_table(&all)?;
+            for relative in all {
                 match relative.is.life {
+                    _ if self.is_over() => return Err(Errno::ETIMEDOUT),
                     relatives::RUNS => has_requested |= self.request_park(relative, scan)?,
                     relatives::ENDING | relatives::VFORKED => is_changing = true,
                     _ => {}
@@ -151,6 +156,12 @@ impl Freezer {
             let is_frozen = || self.state.lock().requested == 0;
             self.counted.wait(Mode::Idle, Some(POLL_INTERVAL * (1 + threads / 64)), is_frozen)?;
             self.counted.wait(Mode::Idle, Some(POLL_INTERVAL), || !is_changing)?;
+            let has_advanced = self.state.lock().parked > parked;
+            if has_advanced {
+                let progress = time::Duration::from_ns(clock::now_ns().saturating_sub(began_ns));
+                let limit = timing.stop_time(threads.into(), progress);
+                end_ns = began_ns.saturating_add(limit.as_ns());
+            }
         }
         if let Some(thread) = self.straggler().filter(|_| clock::now_ns() >= end_ns) {
             park::log_late(&thread);
@@ -158,41 +169,61 @@ impl Freezer {
         Err(Errno::ETIMEDOUT)
     }
 
-    /// Asks a thread to park. Returns whether this freeze did not know the thread yet.
-    fn request_park(self: &Arc<Self>, Relative { task, is }: Relative, seen: u64) -> Result<bool> {
+    fn is_over(&self) -> bool {
+        self.state.lock().command.is_some()
+    }
+
+    /// Drops the threads that were killed, and adds the running ones that are new. They are added
+    /// in the order of their keys, since each would otherwise shift much of the table.
+    fn update_table(&self, all: &[Relative]) -> Result {
         let mut threads = self.threads.lock();
-        if let Some(thread) = threads.get_mut(task.identity()) {
-            thread.seen = seen;
-            // It may have stopped before it saw the request.
-            task.run_work_despite_stop()?;
-            return Ok(false);
-        }
-        threads.reserve(1)?;
-        let request = ParkRequest { freezer: self.clone(), task: task.clone(), pid: is.pid };
-        match park::request_outside_vdso(&task, shared(request)?) {
-            Err(Errno::ESRCH) => return Ok(true),
-            other => other?,
-        }
-        self.state.lock().requested += 1;
-        let (key, leads) = (task.identity(), Some(is.pid).filter(|pid| *pid == is.tid));
-        threads.insert(
-            key,
-            FrozenThread {
+        threads.retain(|_, thread| !thread.is_killed);
+        let running = all.iter().filter(|it| it.is.life == relatives::RUNS);
+        let unknown = running.filter(|it| threads.get(it.task.identity()).is_none());
+        let mut added: Vec<&Relative> = collected(unknown.map(Ok))?;
+        netproto::sort::by_key(&mut added, |it| it.task.identity());
+        threads.reserve(added.len())?;
+        for Relative { task, is } in added {
+            let thread = FrozenThread {
                 task: task.clone(),
-                leads,
+                leads: Some(is.pid).filter(|pid| *pid == is.tid),
+                is_requested: false,
                 dumped: None,
                 dumped_signals: Vec::new(),
                 is_killed: false,
-                seen,
-            },
-        )?;
+                seen: 0,
+            };
+            threads.insert(task.identity(), thread)?;
+        }
+        Ok(())
+    }
+
+    /// Asks a thread of the table to park. Returns whether this freeze had not done so yet.
+    fn request_park(self: &Arc<Self>, Relative { task, is }: Relative, seen: u64) -> Result<bool> {
+        let mut threads = self.threads.lock();
+        let Some(thread) = threads.get_mut(task.identity()) else { return Ok(true) };
+        thread.seen = seen;
+        if thread.is_requested {
+            // It may have stopped before it saw the request.
+            return task.run_work_despite_stop().map(|()| false);
+        }
+        let request = ParkRequest { freezer: self.clone(), task: task.clone(), pid: is.pid };
+        match park::request_outside_vdso(&task, shared(request)?) {
+            Err(Errno::ESRCH) => {
+                threads.remove(task.identity());
+                return Ok(true);
+            }
+            other => other?,
+        }
+        thread.is_requested = true;
+        self.state.lock().requested += 1;
         task.run_work_despite_stop().map(|()| true)
     }
 
     /// A thread that has not parked, if there is one.
     pub(crate) fn straggler(&self) -> Option<Task> {
         let threads = self.threads.lock();
-        let found = threads.iter().find(|(_, thread)| thread.dumped.is_none());
+        let found = threads.iter().find(|(_, it)| it.is_requested && it.dumped.is_none());
         found.map(|(_, thread)| thread.task.clone())
     }
 

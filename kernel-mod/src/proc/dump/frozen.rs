@@ -101,21 +101,21 @@ fn recounted(
         // An earlier attempt may still hold the mappings of a process that has exited, and the
         // other node of an earlier move may still be closing files, of which this one is not told.
         drop(members);
-        address_space::wait_for_dropped(Duration::from_nanos(freeze_timeout_ns()));
+        address_space::wait_for_dropped(Duration::from_nanos(timing().stop.as_ns()));
         freezer.pause(RECOUNT_PAUSE * net::timescale());
         members = freeze_and_snapshot(outgoing, freezer)?;
     }
 }
 
-fn freeze_timeout_ns() -> u64 {
-    Timing::standard().scaled(net::timescale()).stop.as_ns()
+fn timing() -> Timing {
+    Timing::standard().scaled(net::timescale())
 }
 
 fn freeze_and_snapshot(
     outgoing: &Outgoing,
     freezer: &Arc<Freezer>,
 ) -> core::result::Result<Box<ProcessTree>, Failure> {
-    freezer.freeze_all(outgoing.scope(), freeze_timeout_ns()).map_err(|errno| match errno {
+    freezer.freeze_all(outgoing.scope(), timing()).map_err(|errno| match errno {
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => dump_failure(other),
     })?;

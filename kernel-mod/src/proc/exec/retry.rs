@@ -104,6 +104,7 @@ fn restart_remotely(
         freezes_first: false,
         pages: 0,
         copied: 0,
+        threads: 0,
     };
     let started = with_mover(proc, |mover, now| mover.start(now, request));
     // Until this node has been configured, no peer is up.

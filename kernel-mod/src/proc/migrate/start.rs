@@ -92,6 +92,8 @@ pub(crate) struct Preliminaries {
     pages: u64,
     /// The most of them that a target may have to copy during the freeze.
     copied: u64,
+    /// The threads of all processes.
+    threads: u64,
 }
 
 /// An upper bound on the written pages in private mappings of files. A target without device pages
@@ -152,7 +154,9 @@ pub(crate) fn check_movable(
         Some(stored).filter(|it| matches!(cause, Cause::Requested { .. }) && !it.is_empty());
     let pages = members.all.iter().map(|it| it.snapshot.mm.private_pages()).sum();
     let copied = members.all.iter().map(written_file_pages_max).sum();
-    let first = Preliminaries { stored, watched: hot::candidates(&members, cause), pages, copied };
+    let threads = members.all.iter().map(|it| it.threads.len() as u64).sum();
+    let watched = hot::candidates(&members, cause);
+    let first = Preliminaries { stored, watched, pages, copied, threads };
     blockers::shape(&members).map_or(Ok((task, init, first)), |obstacles| Err(obstacles.into()))
 }
 
@@ -178,10 +182,11 @@ pub(crate) fn start_if_movable(
 fn start(
     proc: &'static Runtime,
     process: GlobalPid,
-    (task, init, Preliminaries { stored, watched, pages, copied }): (Task, Task, Preliminaries),
+    (task, init, first): (Task, Task, Preliminaries),
     (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
+    let Preliminaries { stored, watched, pages, copied, threads } = first;
     let id = proc.next_request();
     let is_relocation = matches!(cause, Cause::Relocation { .. });
     let is_adopted = {
@@ -195,7 +200,8 @@ fn start(
     let what = OutgoingKind::Tree { is_adopted, cause };
     let outgoing = Outgoing::new(process, task.clone(), init, id, what).map_err(dump_failure)?;
     let timing = Timing::standard().scaled(net::timescale());
-    let extra_ns = timing.extra_for(pages).plus(timing.copy_time(copied)).as_ns();
+    let for_memory = timing.extra_for(pages).plus(timing.copy_time(copied));
+    let extra_ns = for_memory.plus(timing.extra_for_threads(threads)).as_ns();
     outgoing.extra_ns.store(extra_ns, Ordering::Relaxed);
     outgoing.set_deadline(until_ns.saturating_add(extra_ns));
     let spaces = {
@@ -216,14 +222,15 @@ fn start(
     let fetching = !spaces.is_empty() || stored.is_some() || !watched.is_empty();
     let (request, work, freezes_first) = (RequestId(id), Work::Running, is_relocation);
     let request =
-        Request { request, process, work, target, fetching, freezes_first, pages, copied };
+        Request { request, process, work, target, fetching, freezes_first, pages, copied, threads };
     // Until this node has been configured, no peer is up.
     let started = with_mover(proc, |mover, now| mover.start(now, request))
         .unwrap_or(Err(Failure::TargetDown));
     let attempt = started.inspect_err(|_| drop(remove_outgoing(proc, process)))?;
     if fetching {
         // If the fetch fails or times out, the state machine's equal timeout ends the move.
-        let bound = Duration::from_nanos(timing.for_pages(pages).fetch.as_ns());
+        let bound =
+            Duration::from_nanos(timing.for_pages(pages).for_threads(threads).fetch.as_ns());
         let waits = proc.fetches.push(move || {
             // The preparation repeats the writeback, and reports its errors.
             let _ = stored.map(WritableFiles::write_back);

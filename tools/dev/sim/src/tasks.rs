@@ -66,6 +66,7 @@ impl Cluster {
             is_of_own_job: false,
             pages: 0,
             copied: 0,
+            threads: 0,
         };
         let life = self.life(node);
         let key = (from, head.attempt);
@@ -162,9 +163,18 @@ impl Cluster {
     fn work(&mut self, node: usize, effect: Effect) {
         match effect {
             Effect::Prepare { attempt, process, kind, target, origin, epoch } => {
-                let (is_of_own_job, pages, copied) = (false, 0, 0);
-                let offer =
-                    Offer { attempt, process, kind, origin, epoch, is_of_own_job, pages, copied };
+                let (is_of_own_job, pages, copied, threads) = (false, 0, 0, 0);
+                let offer = Offer {
+                    attempt,
+                    process,
+                    kind,
+                    origin,
+                    epoch,
+                    is_of_own_job,
+                    pages,
+                    copied,
+                    threads,
+                };
                 let local = if self.rng.chance(self.options.failure_ppm) {
                     Local::CaptureFailed(attempt)
                 } else {

@@ -66,7 +66,7 @@ pub(crate) enum Progress {
 /// Carries out one move. It waits for `timeout`, which is given at timescale 1, and longer if that
 /// may be due to the size of the tree.
 pub(crate) fn execute(cluster: &Arc<Cluster>, planned: &Move, timeout: Duration) -> Outcome {
-    execute_within(cluster, planned, timeout, timeout + load::time_for_memory(cluster))
+    execute_within(cluster, planned, timeout, timeout + load::time_for_tree(cluster))
 }
 
 /// Waits for at most `limit`. After each `period`, it checks that the daemon which has the request
@@ -152,7 +152,7 @@ pub(crate) fn execute_plan<T, E>(
         report(&tag, Progress::Starting)?;
         let remaining =
             deadline.saturating_duration_since(Instant::now()) / cluster.node.config.timescale;
-        let limit = remaining.min(TOTAL_TIME + load::time_for_memory(cluster));
+        let limit = remaining.min(TOTAL_TIME + load::time_for_tree(cluster));
         report(&tag, Progress::Finished(execute_within(cluster, &planned, TOTAL_TIME, limit)))?;
     }
     Ok(true)

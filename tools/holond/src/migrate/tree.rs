@@ -263,7 +263,7 @@ fn outcome(
     attempt: u64,
     what: &str,
 ) -> Result<Result<Moved, Refusal>, ApiError> {
-    let limit = migrator.node.time(RESULT_TIME + load::time_for_memory(&migrator.cluster));
+    let limit = migrator.node.time(RESULT_TIME + load::time_for_tree(&migrator.cluster));
     let result = migrator.completions.wait_for(attempt).recv_timeout(limit);
     migrator.completions.forget(attempt);
     let Ok(event) = result else {

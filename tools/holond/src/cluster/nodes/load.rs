@@ -88,6 +88,13 @@ pub(crate) fn time_for_memory(cluster: &Cluster) -> Duration {
     Duration::from_nanos(extra.as_ns())
 }
 
+/// What the memory and threads of the largest tree add to the timeout of a move, at timescale 1.
+pub(crate) fn time_for_tree(cluster: &Cluster) -> Duration {
+    let threads = ckpt::limits::THREADS_MAX as u64;
+    let extra = sched_migrate::Timing::standard().extra_for_threads(threads);
+    time_for_memory(cluster) + Duration::from_nanos(extra.as_ns())
+}
+
 /// The CPUs that a node offers to placed programs.
 pub(crate) fn offered_cpus(info: &NodeInfo, cordoned: bool) -> u16 {
     if cordoned || info.refuses_guests {
