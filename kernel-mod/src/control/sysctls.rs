@@ -57,6 +57,8 @@ pub(crate) fn table() -> Result<Table> {
             #[cfg(feature = "selftest")]
             Entry { name: c"try_lock", value: Value::Text(&super::selftest::TRY_LOCK) },
             #[cfg(feature = "selftest")]
+            Entry { name: c"work_items", value: Value::Text(&super::selftest::WORK_ITEMS) },
+            #[cfg(feature = "selftest")]
             tunable(c"fail_program_in", &kapi::fault_injection::FAIL_PROGRAM_IN, 0, 1 << 32),
             #[cfg(feature = "selftest")]
             tunable(c"starve_killed", &kapi::fault_injection::STARVE_KILLED, 0, 1),

@@ -79,10 +79,13 @@ struct work {
 static void run_work_item(struct work_struct *w)
 {
 	struct work *work = container_of(w, struct work, w);
-	void *data = work->data;
 
+	kapi_work_run(work->data);
+	/*
+	 * Not earlier: the kernel identifies an item by its address and function, and never runs one
+	 * twice at once. A new item at this address would wait for this one, even in another queue.
+	 */
 	kfree(work);
-	kapi_work_run(data);
 }
 
 struct kpi_workqueue *kpi_workqueue_new(const char *name, u32 active_max)

@@ -38,6 +38,7 @@ pub(crate) fn objects(cluster: &mut Cluster) -> Result<()> {
     let parts: [(&str, Test); 4] =
         [("killed tasks", killed), ("moves", moves), ("remote files", files), ("execs", execs)];
     locks(cluster)?;
+    work_items(cluster)?;
     for (what, part) in parts {
         let step = Step::start(format!("fail allocations in {what}"));
         part(cluster)?;
@@ -50,6 +51,13 @@ pub(crate) fn objects(cluster: &mut Cluster) -> Result<()> {
 /// `try_lock` neither acquires nor releases a lock that another task holds.
 fn locks(cluster: &Cluster) -> Result<()> {
     let said = cluster.sh(1, &format!("cat {SYSCTLS}/try_lock"))?;
+    ensure!(said == "ok", "{said}");
+    Ok(())
+}
+
+/// A work item does not wait for an unrelated one that is still running.
+fn work_items(cluster: &Cluster) -> Result<()> {
+    let said = cluster.sh(1, &format!("cat {SYSCTLS}/work_items"))?;
     ensure!(said == "ok", "{said}");
     Ok(())
 }
