@@ -53,6 +53,8 @@ pub(super) fn check_owner(call: Call, args: &[u64; 6], caller: &dyn Caller) -> O
     };
     // Even if another process that leads a group runs here, members may be in a substitute for it.
     let id = owner.unsigned_abs();
-    let is_here = id == 0 || id == caller.pid() || (owner > 0 && caller.runs_here(id));
-    (!is_here).then_some(Verdict::PreferHome(Cause::OtherProcess))
+    if id == 0 || id == caller.pid() || (owner > 0 && caller.runs_here(id)) {
+        return None;
+    }
+    Some(Verdict::PreferHome(Cause::OtherProcess))
 }

@@ -82,8 +82,9 @@ static void run_work_item(struct work_struct *w)
 
 	kapi_work_run(work->data);
 	/*
-	 * Not earlier: the kernel identifies an item by its address and function, and never runs one
-	 * twice at once. A new item at this address would wait for this one, even in another queue.
+	 * The kernel identifies an item by its address and function, and never runs one twice at
+	 * once. If this were freed earlier, a new item at its address would wait for it, even in
+	 * another queue.
 	 */
 	kfree(work);
 }

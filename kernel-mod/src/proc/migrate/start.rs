@@ -96,6 +96,14 @@ pub(crate) struct Preliminaries {
     threads: u64,
 }
 
+impl Preliminaries {
+    /// What the size of the tree adds to the time limit of its move.
+    fn extra_ns(&self, timing: Timing) -> u64 {
+        let for_memory = timing.extra_for(self.pages).plus(timing.copy_time(self.copied));
+        for_memory.plus(timing.extra_for_threads(self.threads)).as_ns()
+    }
+}
+
 /// An upper bound on the written pages in private mappings of files. A target without device pages
 /// in such mappings copies them during the freeze, and the source cannot tell whether it is one.
 fn written_file_pages_max(member: &Member) -> u64 {
@@ -186,6 +194,8 @@ fn start(
     (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Failure> {
+    let timing = Timing::standard().scaled(net::timescale());
+    let extra_ns = first.extra_ns(timing);
     let Preliminaries { stored, watched, pages, copied, threads } = first;
     let id = proc.next_request();
     let is_relocation = matches!(cause, Cause::Relocation { .. });
@@ -199,9 +209,6 @@ fn start(
     }
     let what = OutgoingKind::Tree { is_adopted, cause };
     let outgoing = Outgoing::new(process, task.clone(), init, id, what).map_err(dump_failure)?;
-    let timing = Timing::standard().scaled(net::timescale());
-    let for_memory = timing.extra_for(pages).plus(timing.copy_time(copied));
-    let extra_ns = for_memory.plus(timing.extra_for_threads(threads)).as_ns();
     outgoing.extra_ns.store(extra_ns, Ordering::Relaxed);
     outgoing.set_deadline(until_ns.saturating_add(extra_ns));
     let spaces = {
