@@ -116,7 +116,7 @@ impl RunSpec {
     /// The options that it has, each before those that it implies.
     pub fn options(&self) -> Vec<RunOption> {
         let all = [
-            (Service, self.service.is_some()),
+            (Service, self.is_service()),
             (MayLeave, self.may_leave),
             (Tandem, self.tandem),
             (HoldOutput, self.hold_output),
@@ -130,6 +130,13 @@ impl RunSpec {
             (Login, self.login),
         ];
         all.into_iter().filter_map(|(option, is_set)| is_set.then_some(option)).collect()
+    }
+
+    /// Inlined into [`Self::options`], this test becomes a `setno` to the stack. QEMU's emulator
+    /// corrupts the flags if that store faults, and any request would then count as a service.
+    #[inline(never)]
+    fn is_service(&self) -> bool {
+        self.service.is_some()
     }
 
     /// Sets the options that its others imply.
