@@ -5,6 +5,8 @@ import gc
 import importlib
 import os
 import re
+import socket
+import threading
 import types
 import unittest
 
@@ -50,11 +52,39 @@ def open_terminals_early(count):
     os.openpty = lambda: terminals.pop() if terminals else create()
 
 
+def allow_for_slow_sockets(module):
+    """Each call on a proxy socket takes an emulated round trip, and a move can take seconds."""
+
+    class PatientEvent(threading.Event):
+        """Some threads wait only a second for their peer, and then continue without it."""
+
+        def wait(self, timeout=None):
+            return super().wait(timeout and max(timeout, module.support.LOOPBACK_TIMEOUT))
+
+    def small_socket(_):
+        sock = socket.socket()
+        for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
+            sock.setsockopt(socket.SOL_SOCKET, option, 16 << 10)
+        return sock
+
+    stop_reading = module.SendfileUsingSendTest.testWithTimeoutTriggeredSend
+
+    def stop_reading_until_client_ends(test):
+        stop_reading(test)
+        test.done.wait()
+
+    module.threading = types.SimpleNamespace(**{**vars(threading), "Event": PatientEvent})
+    # These fill a connection 512 bytes at a time, which takes thousands of calls by default.
+    module.SendmsgTCPTest.newSocket = module.InterruptedSendTimeoutTest.newSocket = small_socket
+    # Its server would reset the connection after a second, before the client has filled it.
+    module.SendfileUsingSendTest.testWithTimeoutTriggeredSend = stop_reading_until_client_ends
+
+
 def load(modules):
     # The default enables all optional resources, among them the network.
     support = vars(importlib.import_module("test.support"))
     support["use_resources"] = []
-    # Filling a socket's buffer takes thousands of emulated round trips.
+    # Calls on a proxy socket take emulated round trips, and a move can interrupt any wait.
     support["LOOPBACK_TIMEOUT"] *= 9
     patterns = " ".join(LEFT_OUT.values()).split()
     left_out = re.compile("|".join(fnmatch.translate(f"*.{it}") for it in patterns))
@@ -64,6 +94,8 @@ def load(modules):
         if name == "test_epoll":
             # It reads the clock only to demand that a call takes less than 10 ms.
             vars(module)["time"] = types.SimpleNamespace(monotonic=lambda: 0.0)
+        if name == "test_socket":
+            allow_for_slow_sockets(module)
         for test in flatten(unittest.defaultTestLoader.loadTestsFromModule(module)):
             if not left_out.match(test.id()):
                 tests[test.id().removeprefix("test.")] = test
