@@ -85,7 +85,9 @@ fn killed_in_move(cluster: &mut Cluster, victim: usize, step: Step, words: &str)
         cluster.fetched(1, &id)?;
         let pid = cluster.sh(2, "pgrep -x redis-server")?;
         let offered = until_changed(OFFERED, counters::read(cluster, 3, OFFERED)?);
-        between(cluster, 2, 3, Faults { delay_ms: 200, ..Faults::default() })?;
+        // The freeze must outlast the start of the commands that watch for it.
+        let delay_ms = if step == Step::Frozen { 600 } else { 200 };
+        between(cluster, 2, 3, Faults { delay_ms, ..Faults::default() })?;
         let moving = cluster.begin(2, &format!("clusterctl migrate {id} --to node3"))?;
         cluster.sh(3, &offered)?;
         if step == Step::Frozen {
