@@ -1,7 +1,8 @@
 """servers.py MODE [NAME...]: moves real servers while a client outside of Holon checks every reply.
 
 tour     moves each server four times, or ten times with --soak
-drain    puts servers and clients on node2, and waits while the scenario drains it and powers it off
+starting moves a Java server away and back while its virtual machine starts
+drain    puts servers and downloads on node2, and waits while the scenario drains and powers it off
 killed   puts one on node2, and waits while the scenario powers a node off; the names are the
          outcomes that are allowed: "survives", "ends", or "restarts" with --restart exec
 clients  moves programs that are downloading from a server
@@ -228,6 +229,13 @@ def await_listener(port: int, exists: bool = True) -> None:
     eventually(f"port {port}", lambda: bool(sh(f"ss -Hlt 'sport = :{port}'")) == exists)
 
 
+def progress(job: str) -> str:
+    """Describes a job and its threads on this node twice, to tell a hang from a slow start."""
+    sample = ("cat /proc/loadavg; clusterctl ps; "
+              "ps -L -u user -o pid,tid,stat,cputimes,wchan:24,comm")
+    return sh(f"exec 2>&1; {sample}; sleep 10; {sample}; tail /var/log/holon/job-{job}.out; :")
+
+
 def as_client(command: str) -> str:
     return f"nsenter --net=/run/netns/{NETNS} {command}" if HAVE_ADDRESSES else command
 
@@ -270,7 +278,8 @@ class Pgbench:
 class Server:
     """A server, and a client that uses one lasting connection and a series of new ones."""
 
-    def __init__(self, name: str, options: str = "", first_address: int = 70) -> None:
+    def __init__(self, name: str, options: str = "", first_address: int = 70,
+                 on_start: Callable[[str], None] | None = None) -> None:
         command, self.port, self.connect = SERVERS[name]
         address = f"10.77.0.{first_address + self.port - 7800}"
         self.host = address if HAVE_ADDRESSES else "127.0.0.1"
@@ -282,11 +291,17 @@ class Server:
         self.name, self.rounds = name, 0
         self.is_active = True
         self.stop, self.error = threading.Event(), Exception("no error")
+        if on_start:
+            on_start(self.job)
         self.start_client()
 
     def start_client(self) -> None:
         probe = as_client(f"bash -c ': </dev/tcp/{self.host}/{self.port}' 2>&1; :")
-        eventually(f"{self.name} to listen", lambda: not sh(probe))
+        try:
+            eventually(f"{self.name} to listen", lambda: not sh(probe))
+        except AssertionError:
+            print(sh(probe), progress(self.job), file=sys.stderr)
+            raise
         self.load = Pgbench(self.host, self.port) if self.name == "postgres" else None
         self.client = threading.Thread(target=self.use, daemon=True)
         self.client.start()
@@ -350,14 +365,32 @@ def tour(names: list[str]) -> None:
         server.end()
 
 
+def starting(_names: list[str]) -> None:
+    # The virtual machine creates a file here early on, which it locks and maps for writing.
+    counters = Path("/tmp/hsperfdata_user")
+
+    def round_trip(job: str) -> None:
+        eventually("Java's performance counters", lambda: any(counters.glob("*")))
+        for node in ("node3", "node1"):
+            move(job, node)
+
+    sh(f"rm -rf {counters}")
+    Server("java", on_start=round_trip).end()
+
+
 def drain(names: list[str]) -> None:
     servers = []
     # All the clients together would slow this preparation down threefold.
     for name in names:
-        servers.append(Server(name))
-        servers[-1].set_active(False)
-        move(servers[-1].job, "node2")
-    downloads = [] if HAVE_ADDRESSES else [Download(name) for name in DOWNLOADS]
+        if name in (DEBUG_SERVERS if IS_DEBUG else SERVERS):
+            servers.append(Server(name))
+            servers[-1].set_active(False)
+        else:
+            assert name in SERVERS or name in DOWNLOADS, f"{name} is unknown"
+    downloads = [Download(name) for name in names if name in DOWNLOADS]
+    # Nothing moves until all have started, because the home works for each server that is away.
+    for server in servers:
+        move(server.job, "node2")
     for download in downloads:
         download.move("node2")
     for server in servers:
@@ -489,12 +522,13 @@ def main(mode: str, *names: str) -> None:
     (DIR / "pools.py").write_text(POOLS)
     (DIR / "rsyncd.conf").write_text(f"[all]\npath = {DIR}\nuse chroot = no\n")
     (DIR / "random").write_bytes(os.urandom(300_000))
-    modes = {"tour": tour, "drain": drain, "killed": killed, "clients": clients}
+    modes = {"tour": tour, "starting": starting, "drain": drain, "killed": killed,
+             "clients": clients}
     if HAVE_ADDRESSES:
         add_client_network()
         # By default a connect() gives up after two minutes, before a slow home sends its reset.
         sh(as_client("sysctl -q net.ipv4.tcp_syn_retries=12"))
-    modes[mode](list(names or (DEBUG_SERVERS if IS_DEBUG else SERVERS)))
+    modes[mode](list(names))
     if HAVE_ADDRESSES:
         remove_client_network()
     sh(f"rm -r {DIR}")

@@ -30,7 +30,14 @@ pub(crate) const ALL: &[Scenario] = &[
         servers(cluster, "support/servers.py --addr tour java pools")
     })
     .packaged(),
-    long("address-drain", |cluster| drain(cluster, "support/servers.py --addr drain")).packaged(),
+    long("address-drain", |cluster| {
+        drain(cluster, "support/servers.py --addr drain node caddy asyncio nginx redis")
+    })
+    .packaged(),
+    long("address-drain-databases", |cluster| {
+        drain(cluster, "support/servers.py --addr drain java pools postgres sqlite")
+    })
+    .packaged(),
     long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts"))
         .packaged(),
     long("address-late-peer", late_peer).packaged(),

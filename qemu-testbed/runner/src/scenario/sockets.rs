@@ -25,7 +25,16 @@ pub(crate) const ALL: &[Scenario] = &[
     long("sockets-runtimes", |cluster| servers(cluster, "support/servers.py tour java pools"))
         .packaged(),
     long("sockets-clients", |cluster| servers(cluster, "support/servers.py clients")).packaged(),
-    long("sockets-drain", |cluster| drain(cluster, "support/servers.py drain")).packaged(),
+    long("sockets-java-starting", |cluster| servers(cluster, "support/servers.py starting"))
+        .packaged(),
+    long("sockets-drain", |cluster| {
+        drain(cluster, "support/servers.py drain node caddy asyncio nginx redis curl git rsync")
+    })
+    .packaged(),
+    long("sockets-drain-databases", |cluster| {
+        drain(cluster, "support/servers.py drain java pools postgres sqlite")
+    })
+    .packaged(),
     long("sockets-lease-lost", |cluster| with_far_clients(cluster, lease_lost)).packaged(),
     long("sockets-source-killed", |cluster| source_killed(cluster, "killed")).packaged(),
     long("sockets-target-killed", |cluster| target_killed(cluster, "killed")).packaged(),
