@@ -393,6 +393,21 @@ def many_names(s: Stage) -> None:
 
 
 @case
+def move_at_end_of_listing(s: Stage) -> None:
+    """After each move, the first read of a newly opened ext4 directory is at its end."""
+    names = ["a", "b", "c"]
+    for node in ("node3", "node1", "node2"):
+        s.home(f"os.mkdir('{node}'); [put('{node}/' + name, b'') for name in {names}]")
+        s.far(f"fd = os.open('{node}', os.O_RDONLY); os.listdir(fd); os.lseek(fd, 0, os.SEEK_END)")
+        s.tour(node)
+        # listdir() starts at the descriptor's position, and rewinds it afterwards.
+        s.far("os.listdir(fd)", [])
+        s.far("sorted(os.listdir(fd))", names)
+        s.far(f"[name for name in 'abcd' if os.path.exists('{node}/' + name)]", names)
+        s.far("os.close(fd)")
+
+
+@case
 def renamed_directory(s: Stage) -> None:
     s.far("os.makedirs('a/b/c'); os.chdir('a/b/c')")
     s.home("os.mkdir('x'); os.rename('a/b', 'x/y')")

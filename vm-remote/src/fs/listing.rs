@@ -92,10 +92,11 @@ impl Listing {
             && self.files <= paid_for.min(PREFETCH_FILES_MAX)
     }
 
-    /// Whether `name` is definitely absent.
+    /// Whether `name` is definitely absent. A listing without even `.` proves nothing: a home with
+    /// release 0.2.0 can return one for any directory on ext4.
     #[must_use]
     pub fn lacks(&self, name: &[u8]) -> bool {
-        self.hashes.binary_search(&checksum(&[name])).is_err()
+        !self.hashes.is_empty() && self.hashes.binary_search(&checksum(&[name])).is_err()
     }
 
     /// The entries starting at `position`, and the end position. `None` if `position` is unknown.
@@ -132,6 +133,14 @@ mod tests {
         assert!(listing.lacks(b"b") && !listing.lacks(b"a") && !listing.lacks(b"\xff\n"));
         let left = |position| listing.entries_from(position).map(|(rest, _)| entries(rest).count());
         assert_eq!([0, 90, 40, 99, 41].map(left), [Some(3), Some(2), Some(1), Some(0), None]);
+    }
+
+    #[test]
+    fn a_listing_without_entries_answers_nothing() {
+        let listing = Listing::new(Vec::new(), i64::MAX).expect("memory");
+        assert!(!listing.lacks(b"a"));
+        assert!(listing.entries_from(0).is_none());
+        assert!(Listing::new(entry(3, b"."), i64::MAX).expect("memory").lacks(b"a"));
     }
 
     #[test]

@@ -209,7 +209,8 @@ void kpi_file_read_ahead(struct kpi_file *file, u64 pos, u64 len)
 
 int kpi_file_seek(struct kpi_file *file, u64 pos)
 {
-	loff_t rc = vfs_llseek(F(file), pos, SEEK_SET);
+	loff_t rc = S_ISDIR(file_inode(F(file))->i_mode) ? kpi_try_llseek(file, pos, SEEK_SET) :
+							   vfs_llseek(F(file), pos, SEEK_SET);
 
 	return rc < 0 ? rc : 0;
 }

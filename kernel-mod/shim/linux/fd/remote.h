@@ -54,6 +54,9 @@ static inline struct holon_proxy_inode *holon_proxy_inode_of(const struct file *
 /* paths.c */
 int holon_task_look_up(struct task_struct *task, const char *name, u32 flags, struct path *out);
 
+/* directory.c */
+loff_t holon_llseek(struct file *file, loff_t offset, int whence);
+
 /* inotify.c */
 struct fsnotify_group *holon_inotify_group(struct kpi_file *f);
 

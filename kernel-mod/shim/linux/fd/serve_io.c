@@ -144,7 +144,7 @@ s64 kpi_try_llseek(struct kpi_file *f, s64 offset, u32 whence)
 	if (!(file->f_mode & FMODE_LSEEK))
 		return -ESPIPE;
 	mutex_lock(&file->f_pos_lock);
-	rc = vfs_llseek(file, offset, whence);
+	rc = holon_llseek(file, offset, whence);
 	mutex_unlock(&file->f_pos_lock);
 	return rc;
 }

@@ -272,7 +272,7 @@ int kpi_server_list(struct kpi_file *f, s64 *pos, void *arg,
 		return -ENOTDIR;
 	guard(mutex)(&file->f_pos_lock);
 	if (!*pos || *pos != file->f_pos)
-		rc = vfs_llseek(file, *pos, SEEK_SET);
+		rc = holon_llseek(file, *pos, SEEK_SET);
 	while (rc >= 0 && lister.has_any && !lister.is_full) {
 		lister.has_any = false;
 		rc = iterate_dir(file, &lister.context);
