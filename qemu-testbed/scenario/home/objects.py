@@ -106,6 +106,18 @@ def refusals() -> None:
         assert words in " ".join(said.split()), f"{setup}: {said}"
 
 
+def unread_directory() -> None:
+    """If a checkpoint made the first read, at the end, ext4 would list nothing after the rewind."""
+    program = ("import os; from signal import *; pthread_sigmask(SIG_BLOCK, [SIGUSR1]);"
+               "os.makedirs('d/e'); fd = os.open('d', os.O_RDONLY); os.lseek(fd, 0, os.SEEK_END);"
+               "print('ready'); sigwait([SIGUSR1]);"
+               "os.lseek(fd, 0, os.SEEK_SET); print(os.listdir(fd)); print('done')")
+    job = start(f"--cwd {directory()}", "", program)
+    user(f"clusterctl checkpoint {job} --to {directory()}/saved")
+    lines = finish(job)
+    assert "['e']" in lines, lines
+
+
 IN_TMP = "--portable --cwd /tmp"
 WAYS = {
     "move": lambda: round_trip(start(IN_TMP, "login")),
@@ -123,6 +135,8 @@ with CLEANUP:
             else:
                 difference = list(difflib.unified_diff(expected, finish(WAYS[way]()), n=0))
                 assert not difference, "\n".join(difference)
+            if way == "ordinary":
+                unread_directory()
             print(f"{way}: ok", flush=True)
         except AssertionError as error:
             print(f"{way}: {error}", flush=True)

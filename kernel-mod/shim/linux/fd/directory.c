@@ -79,7 +79,12 @@ loff_t holon_llseek(struct file *file, loff_t offset, int whence)
 
 bool kpi_directory_is_at_end(struct kpi_file *f)
 {
-	return !directory_read((struct file *)f, false);
+	struct file *file = (struct file *)f;
+
+	/* The program may have got there without a read, and this must not be the first one. */
+	if (directory_may_be_on_ext4(file) && READ_ONCE(file->f_pos) == LLONG_MAX)
+		return true;
+	return !directory_read(file, false);
 }
 
 int kpi_directory_seek_end(struct kpi_file *f)
