@@ -2,7 +2,7 @@
 
 use super::backing;
 use super::catalog::{self, Named};
-use super::drbd::{self, Resource};
+use super::drbd::{self, Resource, Status};
 use super::requests::InspectReplica;
 use super::reservation::Disk;
 use super::{device, keeper, owner};
@@ -16,6 +16,8 @@ use std::time::Duration;
 const OVERWRITE: &str = "add --overwrite to destroy it";
 /// The length of one step of a search for data.
 const SCAN_TIME: Duration = Duration::from_secs(5);
+/// How long the other copy of a new mirror may take to get the writes that it has missed.
+const RESYNC_TIME: Duration = Duration::from_secs(300);
 
 pub(super) fn check_unused(path: &str) -> Result<()> {
     ensure!(!device::is_busy(path), "{path} is mounted or otherwise in use");
@@ -118,8 +120,31 @@ pub(super) fn format_mirror(
         let path = named.device();
         let made = device::format(&path, kind).and_then(|()| device::file_system(&path));
         owner::demote(cluster, named)?;
-        made
+        let file_system = made?;
+        let resync = |stalled| resource.prepare_resync(stalled).and_then(|()| resource.start(true));
+        let times = [ACTION_TIME, RESYNC_TIME].map(|it| cluster.node.time(it));
+        await_replication(|| resource.status(), resync, times)?;
+        Ok(file_system)
     })
+}
+
+/// Waits until the other copy has the new file system.
+///
+/// The peer reports its disk as inconsistent when it connects. If that report arrives after the
+/// first resynchronization has been skipped, DRBD believes it, and sends the peer no writes.
+fn await_replication(
+    status: impl Fn() -> Option<Status>,
+    resync: impl FnOnce(Status) -> Result<()>,
+    [connect_time, resync_time]: [Duration; 2],
+) -> Result<()> {
+    let is_replicated = || status().is_some_and(Status::is_replicated);
+    device::wait(connect_time, || status().is_some_and(|it| it.is_replicated() || it.is_stalled()));
+    if let Some(stalled) = status().filter(|it| it.is_stalled()) {
+        resync(stalled)?;
+        device::wait(resync_time, is_replicated);
+    }
+    ensure!(is_replicated(), "the other copy did not get the file system; see `dmesg`, and retry");
+    Ok(())
 }
 
 pub(super) fn test_reservation(cluster: &Cluster, name: &str, id: u32) -> Result<()> {
@@ -154,5 +179,38 @@ pub(super) fn free(cluster: &Cluster, name: &str, volume: &Volume) -> Result<()>
     match disk.keys()?.iter().any(|it| id_of(*it) == volume.id) {
         true => disk.clear(key(volume.id, volume.epoch)),
         false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volume::drbd::tests::status_of;
+    use std::cell::Cell;
+
+    #[test]
+    fn a_new_mirror_is_ready_only_when_both_copies_have_the_file_system() {
+        let equal = "cs:Connected ro:Secondary/Secondary ds:UpToDate/UpToDate";
+        let (whole, skipped) = (status_of(equal, 0), status_of(equal, 4384));
+        let late = status_of("cs:Connected ro:Secondary/Secondary ds:UpToDate/Inconsistent", 4384);
+        let alone = status_of("cs:WFConnection ro:Secondary/Unknown ds:UpToDate/DUnknown", 4384);
+        for (before, after, needs_resync, is_ready) in [
+            (whole, whole, false, true),
+            (late, whole, true, true),
+            (skipped, whole, true, true),
+            (late, skipped, true, false),
+            (late, alone, true, false),
+            (alone, whole, false, false),
+        ] {
+            let has_resynced = Cell::new(false);
+            let status = || Some(if has_resynced.get() { after } else { before });
+            let resync = |_| {
+                has_resynced.set(true);
+                Ok(())
+            };
+            let result = await_replication(status, resync, [Duration::ZERO; 2]);
+            let outcome = (has_resynced.get(), result.is_ok());
+            assert_eq!(outcome, (needs_resync, is_ready), "{before:?} {after:?}");
+        }
     }
 }

@@ -44,6 +44,9 @@ pub(super) struct Status {
     /// It has let go of its disk. One that has only failed is still open.
     #[serde(default)]
     is_detached: bool,
+    /// It is connected, and no resynchronization is running or about to begin.
+    #[serde(default)]
+    is_settled: bool,
 }
 
 impl Status {
@@ -70,6 +73,7 @@ impl Status {
             is_suspended: words.find(|word| word.len() > 1)?.starts_with('s'),
             is_torn: own == "Inconsistent",
             is_detached: own == "Diskless",
+            is_settled: connection == "Connected",
             own: data(own),
             peer: data(peer),
             unsynced_kib: words.find_map(|word| word.strip_prefix("oos:"))?.parse().ok()?,
@@ -78,6 +82,17 @@ impl Status {
 
     pub(super) fn is_in_sync(self) -> bool {
         self.is_connected && self.own == Data::UpToDate && self.peer == Data::UpToDate
+    }
+
+    /// Whether the peer has all writes. The disk states alone miss those of a stalled mirror.
+    pub(super) fn is_replicated(self) -> bool {
+        self.is_in_sync() && self.unsynced_kib == 0
+    }
+
+    /// Whether the peer lacks writes, or gets none, and DRBD does nothing about it.
+    pub(super) fn is_stalled(self) -> bool {
+        let is_ahead = self.peer == Data::Behind || (self.is_in_sync() && self.unsynced_kib > 0);
+        self.is_settled && self.own == Data::UpToDate && !self.peer_is_primary && is_ahead
     }
 
     pub(super) fn has_data(self) -> bool {
@@ -163,6 +178,19 @@ impl<'a> Resource<'a> {
         ensure!(self.is(|it| it.is_standalone), "it is still connecting");
         log::info!("volume {}: resuming on one copy", self.named.name);
         netlink::resume(self.mirror.number)
+    }
+
+    /// Disconnects a stalled mirror so that the next connection sends what the peer lacks. Without
+    /// a new generation of data, DRBD would take the copies to be equal. The caller has the
+    /// volume's turn, and the log must bar the peer from taking the volume.
+    pub(super) fn prepare_resync(&self, stalled: Status) -> Result<()> {
+        log::warn!("volume {}: DRBD has left the other copy behind; reconnecting", self.named.name);
+        self.disconnect()?;
+        if stalled.is_primary && stalled.peer == Data::UpToDate {
+            // DRBD starts the generation itself. A second one could make the copies unrelated.
+            return Ok(());
+        }
+        self.setup(&["new-current-uuid"])
     }
 
     /// Ends the suspended writes, because another node has taken the volume.
@@ -419,6 +447,28 @@ pub(super) mod tests {
         assert!(cut.is_suspended && cut.is_standalone && cut.is_primary && !cut.is_in_sync());
         assert!(whole.is_in_sync() && whole.peer_is_primary && !whole.is_suspended);
         assert_eq!(cut.unsynced_kib, 8);
+    }
+
+    /// The status for the three states in a line of `/proc/drbd`.
+    pub(in crate::volume) fn status_of(states: &str, unsynced_kib: u64) -> Status {
+        Status::parse(&format!("0: {states} C r----- oos:{unsynced_kib}"), 0).expect("valid")
+    }
+
+    #[test]
+    fn a_mirror_is_stalled_only_if_no_resynchronization_will_come() {
+        for (states, unsynced, expected) in [
+            ("cs:Connected ro:Primary/Secondary ds:UpToDate/Inconsistent", 0, true),
+            ("cs:Connected ro:Secondary/Secondary ds:UpToDate/UpToDate", 8, true),
+            ("cs:Connected ro:Primary/Secondary ds:UpToDate/UpToDate", 0, false),
+            ("cs:Connected ro:Primary/Secondary ds:UpToDate/Diskless", 8, false),
+            ("cs:Connected ro:Secondary/Primary ds:UpToDate/UpToDate", 8, false),
+            ("cs:Connected ro:Secondary/Secondary ds:Inconsistent/Inconsistent", 8, false),
+            ("cs:WFBitMapS ro:Primary/Secondary ds:UpToDate/Outdated", 8, false),
+            ("cs:SyncSource ro:Primary/Secondary ds:UpToDate/Inconsistent", 8, false),
+            ("cs:WFConnection ro:Primary/Unknown ds:UpToDate/Inconsistent", 8, false),
+        ] {
+            assert_eq!(status_of(states, unsynced).is_stalled(), expected, "{states}");
+        }
     }
 
     #[test]

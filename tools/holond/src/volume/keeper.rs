@@ -102,6 +102,11 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
             _ => {}
         }
     }
+    let is_due = history.retry_at.is_none_or(|at| at < Instant::now());
+    let is_source = volume.node == own && volume.stale == Some(resource.peer);
+    if is_source && is_due && status.is_some_and(Status::is_stalled) {
+        return end_stall(cluster, named, &resource);
+    }
     let is_listening = status.is_some_and(|it| !it.is_connected && !it.is_standalone);
     if is_listening && recovery::distrusts(named, resource.peer) && !cluster.is_up(resource.peer) {
         resource.disconnect()?;
@@ -111,7 +116,7 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
         Data::Failed => volume.stale == Some(own) && !it.is_primary,
         _ => it.is_standalone && cluster.is_up(resource.peer),
     });
-    if needs_start && history.retry_at.is_none_or(|at| at < Instant::now()) {
+    if needs_start && is_due {
         // Waiting for the log, as after a boot, does not count as an attempt.
         let latest = catalog::latest(cluster, &named.name)?;
         if (latest.volume.id, latest.volume.revision) != (volume.id, volume.revision) {
@@ -126,6 +131,17 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
         repair::give_first_stamp(cluster, named)?;
     }
     Ok(())
+}
+
+/// Disconnects the owner's stalled mirror, which the next round connects again.
+fn end_stall(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<()> {
+    let latest = catalog::latest(cluster, &named.name)?.volume;
+    let is_source = (latest.id, latest.node, latest.stale)
+        == (named.volume.id, cluster.node.own(), Some(resource.peer));
+    match resource.status().filter(|it| is_source && it.is_stalled()) {
+        Some(stalled) => resource.prepare_resync(stalled),
+        None => Ok(()),
+    }
 }
 
 /// Returns whether the copy is connecting.
@@ -146,7 +162,10 @@ fn restart(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<
 /// Whether the stale copy is current again. The owner's disk may have failed since then, and can be
 /// excluded only after the other copy has been included.
 fn has_caught_up(status: Status, is_own: bool) -> bool {
-    status.is_in_sync() || (!is_own && (status.own, status.peer) == (Data::Failed, Data::UpToDate))
+    if is_own {
+        return status.is_in_sync();
+    }
+    status.is_replicated() || (status.own, status.peer) == (Data::Failed, Data::UpToDate)
 }
 
 /// The node whose copy lacks writes although DRBD runs no handler, as after a disk failure.
@@ -161,6 +180,14 @@ fn behind(status: Status, own: u32, peer: u32) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::volume::drbd::tests::status_of;
+
+    #[test]
+    fn a_copy_that_has_reconnected_without_its_missing_writes_stays_stale() {
+        let states = "cs:Connected ro:Secondary/Secondary ds:UpToDate/UpToDate";
+        assert!(!has_caught_up(status_of(states, 4384), false));
+        assert!(has_caught_up(status_of(states, 0), false));
+    }
 
     #[test]
     fn a_copy_is_given_up_only_for_one_that_is_up_to_date() {
