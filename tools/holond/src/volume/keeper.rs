@@ -105,6 +105,9 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
     let is_due = history.retry_at.is_none_or(|at| at < Instant::now());
     let is_source = volume.node == own && volume.stale == Some(resource.peer);
     if is_source && is_due && status.is_some_and(Status::is_stalled) {
+        // A primary starts its new generation when the handler resumes it, unless it has
+        // reconnected by then.
+        history.retry_at = Some(Instant::now() + RETRY_TIME);
         return end_stall(cluster, named, &resource);
     }
     let is_listening = status.is_some_and(|it| !it.is_connected && !it.is_standalone);
@@ -133,7 +136,7 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
     Ok(())
 }
 
-/// Disconnects the owner's stalled mirror, which the next round connects again.
+/// Disconnects the owner's stalled mirror, which a later round connects again.
 fn end_stall(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<()> {
     let latest = catalog::latest(cluster, &named.name)?.volume;
     let is_source = (latest.id, latest.node, latest.stale)
@@ -173,7 +176,7 @@ fn behind(status: Status, own: u32, peer: u32) -> Option<u32> {
     match (status.own, status.peer) {
         (Data::UpToDate, Data::Behind | Data::Failed) => Some(peer),
         (Data::Failed, Data::UpToDate) => Some(own),
-        _ => None,
+        _ => status.is_stalled().then_some(peer),
     }
 }
 
@@ -187,6 +190,19 @@ mod tests {
         let states = "cs:Connected ro:Secondary/Secondary ds:UpToDate/UpToDate";
         assert!(!has_caught_up(status_of(states, 4384), false));
         assert!(has_caught_up(status_of(states, 0), false));
+    }
+
+    #[test]
+    fn a_current_copy_that_lacks_writes_is_given_up_although_drbd_calls_it_up_to_date() {
+        for (roles, unsynced, expected) in [
+            ("Primary/Secondary", 4384, Some(2)),
+            ("Secondary/Secondary", 4384, Some(2)),
+            ("Secondary/Primary", 4384, None),
+            ("Primary/Secondary", 0, None),
+        ] {
+            let states = format!("cs:Connected ro:{roles} ds:UpToDate/UpToDate");
+            assert_eq!(behind(status_of(&states, unsynced), 1, 2), expected, "{roles} {unsynced}");
+        }
     }
 
     #[test]
