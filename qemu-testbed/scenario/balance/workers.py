@@ -10,6 +10,11 @@ import select
 import socket
 from collections.abc import Callable
 
+# The balancer goes by calls per second of CPU time. An emulated guest on a busy host makes enough
+# of them only if it does little else, such as looking for `go`.
+CALLS_PER_STEP = 100
+WARM_UP_STEPS = 10
+
 
 def until(name: str, step: Callable[[], object]) -> None:
     while not os.path.exists(name):
@@ -32,14 +37,34 @@ def chat(own: socket.socket) -> None:
     assert own.recv(9) == b"ping"
 
 
-def socket_bound() -> None:
-    own = looped_socket()
-    until("go", lambda: chat(own))
+def keep_calling(step: Callable[[], object], started: int) -> None:
+    """Repeats the step, and closes the descriptor `started` once it has warmed up."""
+    for _ in range(WARM_UP_STEPS):
+        step()
+    os.close(started)
+    until("go", step)
 
 
-def lock_bound() -> None:
+def socket_bound(started: int) -> None:
+    def step() -> None:
+        # A peek costs far less CPU time than a datagram's way through the network stack.
+        own.send(b"ping")
+        for _ in range(CALLS_PER_STEP - 2):
+            own.recv(9, peek)
+        assert own.recv(9) == b"ping"
+
+    own, peek = looped_socket(), int(socket.MSG_PEEK)
+    keep_calling(step, started)
+
+
+def lock_bound(started: int) -> None:
+    def step() -> None:
+        for _ in range(CALLS_PER_STEP // 2):
+            fcntl.lockf(file.fileno(), fcntl.LOCK_EX)
+            fcntl.lockf(file.fileno(), fcntl.LOCK_UN)
+
     with open("busy.lock", "wb") as file:
-        until("go", lambda: (fcntl.lockf(file, fcntl.LOCK_EX), fcntl.lockf(file, fcntl.LOCK_UN)))
+        keep_calling(step, started)
 
 
 def idle_socket() -> None:
@@ -76,15 +101,29 @@ def idle_lock() -> None:
 
 
 def main() -> None:
-    workers = [socket_bound, lock_bound, idle_socket, idle_epoll, idle_lock]
-    for worker in workers:
+    callers = [socket_bound, lock_bound]
+    computers = [idle_socket, idle_epoll, idle_lock]
+    # A process that is still starting looks like one that computes, so the node must not be
+    # overloaded before these two are in their loops.
+    for caller in callers:
+        waiting, started = os.pipe()
         pid = os.fork()
         if pid == 0:
-            worker()
+            os.close(waiting)
+            caller(started)
             return
-        print(worker.__name__, pid, flush=True)
+        os.close(started)
+        os.read(waiting, 1)
+        os.close(waiting)
+        print(caller.__name__, pid, flush=True)
+    for computer in computers:
+        pid = os.fork()
+        if pid == 0:
+            computer()
+            return
+        print(computer.__name__, pid, flush=True)
     print("ready", flush=True)
-    print("failed" if any(os.wait()[1] for _ in workers) else "ok")
+    print("failed" if any(os.wait()[1] for _ in [*callers, *computers]) else "ok")
 
 
 main()
