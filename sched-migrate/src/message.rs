@@ -26,6 +26,8 @@ pub struct Offer {
     pub copied: u64,
     /// The number of threads that its manifests list, which also extends the timeouts.
     pub threads: u64,
+    /// The number of descriptors that its manifests list, which extends the time for the restore.
+    pub descriptors: u64,
 }
 
 /// All messages other than image fragments.

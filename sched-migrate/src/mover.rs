@@ -77,6 +77,8 @@ pub struct Request {
     pub copied: u64,
     /// About how many threads its tree has, which also extends the timeouts.
     pub threads: u64,
+    /// About how many descriptors its tree has, which extends the time for a preparation.
+    pub descriptors: u64,
 }
 
 /// Where a process's signals and reports go.
@@ -223,7 +225,7 @@ impl Mover {
         self.reserve_effects().map_err(no_memory)?;
         self.sources.reserve(1).map_err(no_memory)?;
         let (origin, epoch) = self.origin_and_epoch(process)?;
-        let Request { pages, copied, threads, .. } = request;
+        let Request { pages, copied, threads, descriptors, .. } = request;
         let Request { request, work, target, fetching, freezes_first, .. } = request;
         let start = Start {
             request,
@@ -236,6 +238,7 @@ impl Mover {
             pages,
             copied,
             threads,
+            descriptors,
         };
         let attempt = self.next_attempt();
         let source = Source::new(start, attempt, now);

@@ -46,6 +46,7 @@ pub(crate) struct Start {
     pub(crate) pages: u64,
     pub(crate) copied: u64,
     pub(crate) threads: u64,
+    pub(crate) descriptors: u64,
 }
 
 /// The kind of a migration.
@@ -152,6 +153,7 @@ impl Source {
     pub(crate) const fn timing(&self, base: Timing) -> Timing {
         base.for_pages(self.start.pages)
             .for_threads(self.start.threads)
+            .for_descriptors(self.start.descriptors)
             .with_copy(self.start.copied)
     }
 

@@ -54,6 +54,7 @@ impl Target {
     pub(crate) const fn timing(&self, base: Timing) -> Timing {
         base.for_pages(self.offer.pages)
             .for_threads(self.offer.threads)
+            .for_descriptors(self.offer.descriptors)
             .with_copy(self.offer.copied)
     }
 

@@ -5,6 +5,9 @@ use netproto::time::Duration;
 const PAGES_PER_MIB: u64 = 256;
 /// The steps for which a whole move has time: three preparations, a freeze and a commit.
 const STEPS: u64 = 5;
+/// The most descriptors that extend a preparation, which bounds the freeze that it may cause. More
+/// than these belong to several processes, which open their files in parallel.
+const DESCRIPTORS_COUNTED_MAX: u64 = 4096;
 
 /// The timeouts of a migration. One aborts an attempt before the commit, or makes the source query
 /// the origin. It never decides the outcome of a commit.
@@ -40,6 +43,9 @@ pub struct Timing {
     /// What each thread of a tree adds to a step. Every step creates, wakes or ends all threads,
     /// and they then compete with it for the CPUs.
     pub step_per_thread: Duration,
+    /// What each descriptor of a tree adds to a preparation. The target opens a process's files one
+    /// by one, and each can take two round trips to the home.
+    pub prepare_per_descriptor: Duration,
 }
 
 impl Timing {
@@ -59,6 +65,7 @@ impl Timing {
             fetch_per_mib: Duration::from_ms(10),
             copy_per_mib: Duration::from_ms(50),
             step_per_thread: Duration::from_ms(4),
+            prepare_per_descriptor: Duration::from_ms(2),
         }
     }
 
@@ -93,6 +100,18 @@ impl Timing {
             // This includes the freeze and the transfer of its image.
             prepared: self.prepared.plus(step.times(2)),
             apply: self.apply.plus(step),
+            ..self
+        }
+    }
+
+    /// The timeouts for a tree with this many descriptors.
+    pub const fn for_descriptors(self, count: u64) -> Self {
+        let count = if count < DESCRIPTORS_COUNTED_MAX { count } else { DESCRIPTORS_COUNTED_MAX };
+        let opening = self.prepare_per_descriptor.times(count);
+        Self {
+            prepare: self.prepare.plus(opening),
+            prepare_stopped: self.prepare_stopped.plus(opening),
+            restore: self.restore.plus(opening),
             ..self
         }
     }
@@ -144,6 +163,7 @@ impl Timing {
             fetch_per_mib: scale(self.fetch_per_mib),
             copy_per_mib: scale(self.copy_per_mib),
             step_per_thread: scale(self.step_per_thread),
+            prepare_per_descriptor: scale(self.prepare_per_descriptor),
         }
     }
 }

@@ -45,6 +45,7 @@ fn offer(count: u64, pid: u32) -> Offer {
         pages: 0,
         copied: 0,
         threads: 0,
+        descriptors: 0,
     }
 }
 
@@ -264,6 +265,7 @@ fn request(pid: u32, target: u8) -> Request {
         pages: 0,
         copied: 0,
         threads: 0,
+        descriptors: 0,
     }
 }
 

@@ -395,6 +395,7 @@ fn offer(
         pages: 0,
         copied: 0,
         threads: 0,
+        descriptors: 0,
     };
     let started = match proc.mover.lock().as_mut() {
         Some(mover) => mover.start(net::now(), request).map_err(|_| Errno::EBUSY).map(drop),

@@ -42,6 +42,7 @@ impl World {
                     pages,
                     copied,
                     threads,
+                    descriptors: 0,
                 };
                 let odds = self.odds.capture_fails;
                 match self.rng.one_in(odds) {

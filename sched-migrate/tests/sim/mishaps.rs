@@ -145,6 +145,7 @@ impl World {
                 pages: 0,
                 copied: 0,
                 threads: 0,
+                descriptors: 0,
             };
             mover.start(now, asked).expect("a start");
             mover.ended(now, process);

@@ -37,6 +37,7 @@ impl World {
             pages: 0,
             copied: 0,
             threads: 0,
+            descriptors: 0,
         };
         let started = self.node(at).mover.start(now, asked);
         let life = self.node(at).life;

@@ -166,6 +166,7 @@ impl Assemblies {
             pages: 0,
             copied: 0,
             threads: 0,
+            descriptors: 0,
         };
         if header.offset == 0 {
             let refusal = with_mover(proc, |mover, _| mover.precheck(from, &offer)).flatten();
@@ -281,6 +282,8 @@ fn add_incoming(
     offer.pages = memories().map(|it| it.pagemap.pages()).sum();
     let threads: usize = memories().map(|it| 1 + it.process_state.threads.len()).sum();
     offer.threads = threads.min(THREADS_MAX) as u64;
+    let live = manifests.iter().filter(|it| it.memory().is_some());
+    offer.descriptors = live.map(|it| it.files.fds.len() as u64).sum();
     if !Mm::has_file_device_pages() {
         offer.copied = memories().flat_map(|it| it.written_file_pages()).map(|it| it.count).sum();
     }

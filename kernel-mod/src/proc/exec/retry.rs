@@ -105,6 +105,7 @@ fn restart_remotely(
         pages: 0,
         copied: 0,
         threads: 0,
+        descriptors: 0,
     };
     let started = with_mover(proc, |mover, now| mover.start(now, request));
     // Until this node has been configured, no peer is up.

@@ -94,6 +94,8 @@ pub(crate) struct Preliminaries {
     copied: u64,
     /// The threads of all processes.
     threads: u64,
+    /// The descriptors of all processes.
+    descriptors: u64,
 }
 
 impl Preliminaries {
@@ -101,6 +103,22 @@ impl Preliminaries {
     fn extra_ns(&self, timing: Timing) -> u64 {
         let for_memory = timing.extra_for(self.pages).plus(timing.copy_time(self.copied));
         for_memory.plus(timing.extra_for_threads(self.threads)).as_ns()
+    }
+
+    /// The request for a move that has nothing to wait for.
+    fn request(&self, id: u64, process: GlobalPid, target: Slot, freezes_first: bool) -> Request {
+        Request {
+            request: RequestId(id),
+            process,
+            work: Work::Running,
+            target,
+            fetching: false,
+            freezes_first,
+            pages: self.pages,
+            copied: self.copied,
+            threads: self.threads,
+            descriptors: self.descriptors,
+        }
     }
 }
 
@@ -163,8 +181,9 @@ pub(crate) fn check_movable(
     let pages = members.all.iter().map(|it| it.snapshot.mm.private_pages()).sum();
     let copied = members.all.iter().map(written_file_pages_max).sum();
     let threads = members.all.iter().map(|it| it.threads.len() as u64).sum();
+    let descriptors = members.all.iter().map(|it| it.snapshot.outline.fds.len() as u64).sum();
     let watched = hot::candidates(&members, cause);
-    let first = Preliminaries { stored, watched, pages, copied, threads };
+    let first = Preliminaries { stored, watched, pages, copied, threads, descriptors };
     blockers::shape(&members).map_or(Ok((task, init, first)), |obstacles| Err(obstacles.into()))
 }
 
@@ -196,9 +215,10 @@ fn start(
 ) -> core::result::Result<u64, Failure> {
     let timing = Timing::standard().scaled(net::timescale());
     let extra_ns = first.extra_ns(timing);
-    let Preliminaries { stored, watched, pages, copied, threads } = first;
     let id = proc.next_request();
     let is_relocation = matches!(cause, Cause::Relocation { .. });
+    let request = first.request(id, process, target, is_relocation);
+    let Preliminaries { stored, watched, pages, threads, .. } = first;
     let is_adopted = {
         let tables = proc.tables.lock();
         let goes_home = tables.jobs.get(process.job).is_ok_and(|job| job.home == target);
@@ -227,9 +247,7 @@ fn start(
         spaces
     };
     let fetching = !spaces.is_empty() || stored.is_some() || !watched.is_empty();
-    let (request, work, freezes_first) = (RequestId(id), Work::Running, is_relocation);
-    let request =
-        Request { request, process, work, target, fetching, freezes_first, pages, copied, threads };
+    let request = Request { fetching, ..request };
     // Until this node has been configured, no peer is up.
     let started = with_mover(proc, |mover, now| mover.start(now, request))
         .unwrap_or(Err(Failure::TargetDown));

@@ -102,6 +102,7 @@ fn start_move(cluster: &mut Cluster, at: usize, process: usize, target: usize) {
         pages: 0,
         copied: 0,
         threads: 0,
+        descriptors: 0,
     };
     let now = cluster.now();
     let life = cluster.nodes[at].number;

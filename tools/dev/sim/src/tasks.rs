@@ -67,6 +67,7 @@ impl Cluster {
             pages: 0,
             copied: 0,
             threads: 0,
+            descriptors: 0,
         };
         let life = self.life(node);
         let key = (from, head.attempt);
@@ -174,6 +175,7 @@ impl Cluster {
                     pages,
                     copied,
                     threads,
+                    descriptors: 0,
                 };
                 let local = if self.rng.chance(self.options.failure_ppm) {
                     Local::CaptureFailed(attempt)
