@@ -3,8 +3,10 @@
 use netproto::time::Duration;
 
 const PAGES_PER_MIB: u64 = 256;
-/// The steps for which a whole move has time: three preparations, a freeze and a commit.
-const STEPS: u64 = 5;
+/// The most preparations of a move. The tree is frozen during the last.
+const PREPARATIONS: u64 = 3;
+/// The steps for which a whole move has time: the preparations, a freeze and a commit.
+const STEPS: u64 = PREPARATIONS + 2;
 /// The most descriptors that extend a preparation, which bounds the freeze that it may cause. More
 /// than these belong to several processes, which open their files in parallel.
 const DESCRIPTORS_COUNTED_MAX: u64 = 4096;
@@ -104,10 +106,15 @@ impl Timing {
         }
     }
 
+    /// What this many descriptors add to one preparation.
+    const fn opening_time(self, count: u64) -> Duration {
+        let count = if count < DESCRIPTORS_COUNTED_MAX { count } else { DESCRIPTORS_COUNTED_MAX };
+        self.prepare_per_descriptor.times(count)
+    }
+
     /// The timeouts for a tree with this many descriptors.
     pub const fn for_descriptors(self, count: u64) -> Self {
-        let count = if count < DESCRIPTORS_COUNTED_MAX { count } else { DESCRIPTORS_COUNTED_MAX };
-        let opening = self.prepare_per_descriptor.times(count);
+        let opening = self.opening_time(count);
         Self {
             prepare: self.prepare.plus(opening),
             prepare_stopped: self.prepare_stopped.plus(opening),
@@ -142,6 +149,11 @@ impl Timing {
     /// What this many threads add to that time: their share of each step, and of the fetch.
     pub const fn extra_for_threads(self, threads: u64) -> Duration {
         self.step_per_thread.times(STEPS + 1).times(threads)
+    }
+
+    /// What this many descriptors add to that time: each preparation opens the files again.
+    pub const fn extra_for_descriptors(self, count: u64) -> Duration {
+        self.opening_time(count).times(PREPARATIONS)
     }
 
     /// Multiplies all timeouts by `factor`, for slow machines.

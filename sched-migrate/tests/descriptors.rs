@@ -61,6 +61,15 @@ fn a_source_allows_time_for_descriptors_in_every_preparation() {
 }
 
 #[test]
+fn a_whole_move_gains_as_much_time_as_its_preparations() {
+    let total_ms = |descriptors| preparations_ms(descriptors, 4).iter().sum::<u64>();
+    for descriptors in [0, 3000, u64::MAX] {
+        let extra = Timing::standard().scaled(4).extra_for_descriptors(descriptors);
+        assert_eq!(extra.as_ms(), total_ms(descriptors) - total_ms(0));
+    }
+}
+
+#[test]
 fn descriptors_extend_a_freeze_only_by_a_bounded_time() {
     assert!(preparations_ms(u64::MAX, 1)[2] < 11_000);
 }

@@ -102,7 +102,8 @@ impl Preliminaries {
     /// What the size of the tree adds to the time limit of its move.
     fn extra_ns(&self, timing: Timing) -> u64 {
         let for_memory = timing.extra_for(self.pages).plus(timing.copy_time(self.copied));
-        for_memory.plus(timing.extra_for_threads(self.threads)).as_ns()
+        let for_descriptors = timing.extra_for_descriptors(self.descriptors);
+        for_memory.plus(timing.extra_for_threads(self.threads)).plus(for_descriptors).as_ns()
     }
 
     /// The request for a move that has nothing to wait for.
