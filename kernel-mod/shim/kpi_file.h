@@ -103,6 +103,7 @@ int kpi_file_reopen(struct kpi_file *f, u32 flags, struct kpi_file **out);
 /* --- system calls (fd/proxy_syscall.c); described in kapi/src/fd/control.rs --- */
 int kpi_sys_statfs(u64 name, u64 to);
 int kpi_sys_fstatfs(u32 fd, u64 to);
+s64 kpi_sys_mmap(struct kpi_file *f, u64 start, u64 len, u64 prot, u64 flags, u64 offset);
 s64 kpi_proxy_writev(struct kpi_file *f, u64 vector, u32 count);
 bool kpi_socket_forwards_ioctl(u32 cmd);
 s64 kpi_file_transfer(struct kpi_file *f, u8 *buf, size_t len, s64 pos, bool writes);
@@ -132,6 +133,7 @@ int kpi_proxy_new(void *ctx, const struct kpi_file_info *info, const char *name,
 void *kpi_proxy_ctx(struct kpi_file *f); /* NULL if it is not a proxy */
 bool kpi_proxy_is_alias(struct kpi_file *f);
 struct kpi_file *kpi_proxy_lock_file(struct kpi_file *f); /* borrowed from `f`, or NULL */
+int kpi_proxy_adopt_for_stores(struct kpi_file *f, struct kpi_file **out);
 
 size_t kpi_iter_len(struct kpi_iter *it);
 size_t kpi_iter_put(struct kpi_iter *it, const u8 *data, size_t len); /* bytes copied */

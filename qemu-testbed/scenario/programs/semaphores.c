@@ -438,6 +438,74 @@ static void futex_reader(void)
 	}
 }
 
+static int arena;
+
+static volatile int *map_arena(void)
+{
+	void *at = mmap(NULL, PAGE, PROT_READ | PROT_WRITE, MAP_SHARED, arena, PAGE);
+
+	MUST(at != MAP_FAILED);
+	return at;
+}
+
+static void use_arena(void)
+{
+	volatile int *value = map_arena();
+	int copy = 1;
+
+	MUST(pwrite(arena, &copy, sizeof(copy), PAGE) == sizeof(copy) && *value == 1);
+	*value = 2;
+	MUST(pread(arena, &copy, sizeof(copy), PAGE) == sizeof(copy) && copy == 2);
+	MUST_BE_AWAY();
+	next_round();
+	MUST(*value == 3 && !close(arena));
+	*value = 4;
+	MUST_BE_AWAY();
+	next_round();
+	MUST(*value == 5);
+	*value = 6;
+}
+
+// Like a worker of Python's `spawn`, the child moves before it maps a descriptor of its parent.
+static void inherited(void)
+{
+	volatile int *value;
+	pid_t child;
+
+	MUST((arena = open("/dev/shm", O_TMPFILE | O_RDWR, 0600)) >= 0);
+	MUST(!ftruncate(arena, 2 * PAGE) && !sem_init(&shared->stored, 1, 0));
+	if (!(child = fork_on(2)))
+		return use_arena();
+	value = map_arena();
+	for (int round = 1; round <= 2; round++) {
+		MUST(!sem_wait(&shared->back) && *value == 2 * round);
+		*value = 2 * round + 1;
+		await_waiters(&shared->stored, 1);
+		move(child, round == 1 ? 3 : 1);
+		MUST(!sem_post(&shared->stored));
+	}
+	reap(child);
+	MUST(*value == 6);
+}
+
+static void store_to_arena(void)
+{
+	*map_arena() = 7;
+}
+
+static void maps_only_at_home(int fd)
+{
+	MUST((arena = fd) >= 0 && !ftruncate(arena, 2 * PAGE));
+	goes_home_for(store_to_arena);
+	MUST(*map_arena() == 7);
+}
+
+static void inherited_others(void)
+{
+	maps_only_at_home(open("/var/tmp", O_TMPFILE | O_RDWR, 0600));
+	maps_only_at_home(memfd_create("arena", 0));
+}
+
 static void lock_mutex(void)
 {
 	MUST(!pthread_mutex_lock(&shared->mutex));
@@ -489,7 +557,8 @@ static const struct test tests[] = {
 	{ "returns", returns }, { "robust", robust }, { "hammers", hammers },
 	{ "lost-node", lost_node }, { "answered", answered }, { "resumed", resumed },
 	{ "reader", reader }, { "late-writer", late_writer }, { "brief-reader", brief_reader },
-	{ "futex-reader", futex_reader },
+	{ "futex-reader", futex_reader }, { "inherited", inherited },
+	{ "inherited-others", inherited_others },
 };
 
 static bool passes(const char *name)

@@ -43,6 +43,8 @@ pub enum Request {
     Sendfile,
     /// `copy_file_range`.
     CopyRange,
+    /// `mmap` of a regular file, shared and writable. It works if the home has the file in memory.
+    MapShared,
     /// A record lock that is relative to the position or the size of a remote file. It fails.
     RelativeLock,
 }
@@ -101,6 +103,7 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         }
         Call::tee => unless_remote(&[first, second], caller),
         Call::vmsplice => unless_remote(&[first], caller),
+        Call::mmap if is_regular(fifth) && can_be_uncached(args) => forward(Request::MapShared),
         Call::mmap if is_regular(fifth) || type_of(fifth, caller) == Some(FileType::Device) => {
             unless_remote(&[fifth], caller)
         }
@@ -127,6 +130,20 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         _ if is_regular(first) => Local,
         _ => unless_remote(&[first], caller),
     }
+}
+
+/// Whether an `mmap` asks for shared, writable memory that needs no pages on this node.
+fn can_be_uncached(args: &[u64; 6]) -> bool {
+    const PROT_READ: u64 = 0x1;
+    const PROT_WRITE: u64 = 0x2;
+    const TYPE: u64 = 0xf;
+    const SHARED: u64 = 0x1;
+    const SHARED_VALIDATE: u64 = 0x3;
+    /// `MAP_LOCKED`, `MAP_POPULATE` and `MAP_HUGETLB`.
+    const NEEDS_PAGES: u64 = 0x2000 | 0x8000 | 0x4_0000;
+    let [_, _, protection, flags, ..] = *args;
+    protection & !PROT_READ == PROT_WRITE
+        && matches!(flags & (TYPE | NEEDS_PAGES), SHARED | SHARED_VALIDATE)
 }
 
 fn forward(request: Request) -> Verdict {

@@ -67,6 +67,16 @@ impl FileRef {
         ManuallyDrop::new(lent).as_ref().unwrap_or(self).clone()
     }
 
+    /// Opens the file behind a proxy through holonfs. `ENODEV` unless it is a regular file of the
+    /// caller's home, other than a memfd, and the proxy is open for reading and writing.
+    pub fn adopt_for_stores(&self) -> Result<Self> {
+        let mut out = core::ptr::null_mut();
+        // SAFETY: a live file, whose kind the shim checks, and a writable pointer.
+        Errno::check(unsafe { raw::kpi_proxy_adopt_for_stores(self.as_raw(), &raw mut out) })?;
+        // SAFETY: a new file, whose one reference is ours.
+        unsafe { Self::from_raw(out) }.ok_or(Errno::EIO)
+    }
+
     /// As `writev` on the proxy for a regular file, in a single write.
     pub fn write_gathered(&self, vector: u64, count: u32) -> Result<usize> {
         // SAFETY: a live file; the shim checks its kind and the user addresses.
@@ -107,6 +117,14 @@ pub fn statfs(name: u64, to: u64) -> Result {
 pub fn fstatfs(fd: u32, to: u64) -> Result {
     // SAFETY: the shim checks the descriptor and the user address.
     Errno::check(unsafe { raw::kpi_sys_fstatfs(fd, to) }).map(drop)
+}
+
+/// As `mmap` with these arguments, but of `file` instead of the descriptor.
+pub fn mmap(file: &FileRef, args: [u64; 6]) -> Result<u64> {
+    let [start, len, prot, flags, _, offset] = args;
+    // SAFETY: a live file; the kernel checks the other arguments as it does for the system call.
+    let rc = unsafe { raw::kpi_sys_mmap(file.as_raw(), start, len, prot, flags, offset) };
+    Errno::check_len(rc).map(|address| address as u64)
 }
 
 /// Whether a proxy socket forwards this ioctl.

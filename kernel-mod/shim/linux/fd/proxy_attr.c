@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Attributes and locks of proxy files.
+ * Attributes, locks and mappings of proxy files.
  *
- * Changing them needs the caller's credentials and a thread that may block, which the holonfs
+ * A change needs the caller's credentials and a thread that may block, which the holonfs
  * server provides. So holonfs adopts the home's open file, and the operation is made on that file.
- * It is closed again at once, because holonfs would count it as a writer of this node.
+ * Unless a lock or a mapping needs it, it is closed again at once, because holonfs would count it
+ * as a writer of this node.
  */
 #include <linux/filelock.h>
 #include <linux/stat.h>
@@ -31,6 +32,21 @@ static struct file *proxy_adopt(const struct holon_proxy_inode *r, int unsupport
 	rc = kpi_fs_adopt((struct kpi_file *)root, id, (r->info.flags & O_ACCMODE) | O_LARGEFILE,
 			  &adopted);
 	return rc ? ERR_PTR(rc) : (struct file *)adopted;
+}
+
+/* A memfd is refused, because a later seal against writes would overlook an uncached mapping. */
+int kpi_proxy_adopt_for_stores(struct kpi_file *f, struct kpi_file **out)
+{
+	struct file *file = (struct file *)f, *adopted;
+
+	if (file->f_op != &holon_proxy_disk_ops || (~file->f_mode & (FMODE_READ | FMODE_WRITE)) ||
+	    strstarts(holon_proxy_inode_of(file)->name, "/memfd:"))
+		return -ENODEV;
+	adopted = proxy_adopt(holon_proxy_inode_of(file), -ENODEV);
+	if (IS_ERR(adopted))
+		return PTR_ERR(adopted);
+	*out = (struct kpi_file *)adopted;
+	return 0;
 }
 
 /* A POSIX lock lasts only as long as the adopted file, so the proxy keeps that one. */

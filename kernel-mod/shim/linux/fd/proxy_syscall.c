@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Parts of the system calls that the module makes in place of a process that has proxy files. */
 #include <linux/file.h>
+#include <linux/mm.h>
 #include <linux/namei.h>
 #include <linux/poll.h>
 #include <linux/statfs.h>
@@ -37,6 +38,11 @@ int kpi_sys_fstatfs(u32 fd, u64 to)
 	struct file *file __free(fput) = fget_raw(fd);
 
 	return file ? statfs_to_user(&file->f_path, to) : -EBADF;
+}
+
+s64 kpi_sys_mmap(struct kpi_file *f, u64 start, u64 len, u64 prot, u64 flags, u64 offset)
+{
+	return vm_mmap((struct file *)f, start, len, prot, flags, offset);
 }
 
 s64 kpi_proxy_writev(struct kpi_file *f, u64 vector, u32 count)

@@ -66,6 +66,7 @@ fn execute(request: Request, args: [u64; 6]) -> Result<u64> {
         Request::RelativeLock => Err(Errno::ENOLCK),
         Request::Statfs => control::statfs(first, second).map(|()| 0),
         Request::Fstatfs => control::fstatfs(first as u32, second).map(|()| 0),
+        Request::MapShared => map_shared(&FileRef::of_fd(fifth as i32)?, args),
         Request::Writev => file()?.write_gathered(second, third as u32).map(|len| len as u64),
         Request::Splice => transfer((first, second), (third, fourth), fifth)?.splice(sixth as u32),
         Request::Sendfile => transfer((second, third), (first, 0), fourth)?.sendfile(),
@@ -103,6 +104,26 @@ fn resize_pipe(file: &FileRef, size: u32) -> Result<u64> {
         }
         result => result,
     }
+}
+
+/// Only an uncached mapping agrees with the reads and writes that go through the proxy, and with
+/// the processes that share the open file. Without one, a job that is not balanced gets the
+/// kernel's error for the proxy.
+#[inline(never)]
+fn map_shared(file: &FileRef, args: [u64; 6]) -> Result<u64> {
+    remote(file)?;
+    match open_uncached(file) {
+        Ok(adopted) => control::mmap(&adopted, args),
+        Err(Errno::EINTR) => Err(Errno::EINTR),
+        Err(_) if syscall_guard::is_guarded() => Err(hold_call(Cause::FileOperation)),
+        Err(_) => control::mmap(file, args),
+    }
+}
+
+fn open_uncached(file: &FileRef) -> Result<FileRef> {
+    let adopted = file.adopt_for_stores()?;
+    adopted.uncached_ops().ok_or(Errno::ENODEV)?.uncache()?;
+    Ok(adopted)
 }
 
 /// `FIONREAD` of a regular file, which is negative beyond its end.

@@ -77,6 +77,19 @@ fn rare_calls_take_only_a_balanced_job_home() {
 }
 
 #[test]
+fn a_proxy_is_mapped_here_only_if_the_mapping_can_be_uncached() {
+    for (protection, flags) in [(3, 1), (2, 1), (3, 3), (3, 0x11)] {
+        let args = [0, 4096, protection, flags, LOG];
+        assert_eq!(in_any_job("mmap", &args, &[]), forward(Request::MapShared), "{args:?}");
+    }
+    for (protection, flags) in [(1, 1), (7, 1), (3, 2), (3, 0x2001), (3, 0x8001)] {
+        let call = syscall("mmap", &[0, 4096, protection, flags, LOG]);
+        assert_eq!(check(&call, &MOVED), Home(Cause::FileOperation), "{call:?}");
+        assert_eq!(check(&call, &UNBALANCED), Local, "{call:?}");
+    }
+}
+
+#[test]
 fn dnotify_is_set_up_at_home_in_every_job() {
     for command in [1026, 8, 10, 15] {
         let call = syscall("fcntl", &[DIRECTORY, command]);

@@ -37,6 +37,7 @@ pub(super) fn semaphores(cluster: &mut Cluster) -> Result<()> {
 /// Semaphores order other mappings, and all kinds of system call can have a buffer in their memory.
 pub(super) fn shared_memory(cluster: &mut Cluster) -> Result<()> {
     start_cases(cluster, "reader late-writer brief-reader futex-reader", "ok")?;
+    start_cases(cluster, "inherited inherited-others", "ok")?;
     start_cases(cluster, "answered resumed", "ok").map(drop)
 }
 
