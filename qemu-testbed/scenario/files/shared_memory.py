@@ -265,4 +265,21 @@ def locked_memory_of_a_process_that_stays_does_not_move(s: Stage) -> None:
     s.far("os.kill(child, 9); _ = os.waitpid(child, 0); m.close()")
 
 
+@case
+def a_shared_memfd_stays_while_it_accepts_seals(s: Stage) -> None:
+    """The home's kernel would grant a seal against writes despite a mapping on another node."""
+    if not s.is_spread:
+        return
+    at_home(s)
+    s.far("fd = os.memfd_create('m', os.MFD_ALLOW_SEALING); os.ftruncate(fd, 4)")
+    s.far("m = mmap.mmap(fd, 0); child = os.fork() or signal.pause()")
+    s.far("m.close()")
+    assert_refused(s.far, s.far.ask("child"), "a process outside the tree also uses")
+    s.far("fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE)", "EBUSY")
+    s.far("fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SEAL)", 0)
+    moved = s.far.move_relative(s.far.ask("child"), "node3")
+    assert moved.returncode == 0, moved.stderr
+    s.far("os.kill(child, 9); _ = os.waitpid(child, 0); os.close(fd)")
+
+
 main(sys.argv[1:])

@@ -16,7 +16,8 @@ impl FileRef {
         unsafe { raw::kpi_shm_can_lend(self.as_raw()) }
     }
 
-    /// Whether this is a file of tmpfs that could be mapped shared and writable.
+    /// Whether this is a file of tmpfs that could be mapped shared and writable, and that no seal
+    /// can change in this respect.
     pub fn is_writable_memory(&self) -> bool {
         // SAFETY: `self` holds a reference to the file.
         unsafe { raw::kpi_shm_is_writable(self.as_raw()) }

@@ -34,7 +34,7 @@ static struct file *proxy_adopt(const struct holon_proxy_inode *r, int unsupport
 	return rc ? ERR_PTR(rc) : (struct file *)adopted;
 }
 
-/* A memfd is refused, because a later seal against writes would overlook an uncached mapping. */
+/* A memfd is refused, because the home has not called kpi_shm_prepare() for one that it serves. */
 int kpi_proxy_adopt_for_stores(struct kpi_file *f, struct kpi_file **out)
 {
 	struct file *file = (struct file *)f, *adopted;

@@ -88,16 +88,20 @@ void kpi_shm_prepare(struct kpi_file *f)
 		file_set_fsnotify_mode(file, FMODE_NONOTIFY_PERM);
 }
 
-/* System V segments and their loans have other file operations. */
+/*
+ * System V segments and their loans have other file operations. A memfd must be closed to new
+ * seals: this kernel does not see an uncached mapping, so it would grant a seal against writes, and
+ * the mapping could then neither be used nor be made again at home. Other tmpfs files always are.
+ */
 bool kpi_shm_is_writable(struct kpi_file *f)
 {
 	const struct file *file = (struct file *)f;
+	const unsigned int relevant = F_SEAL_SEAL | F_SEAL_WRITE | F_SEAL_FUTURE_WRITE;
 	struct inode *inode = file_inode(file);
 
 	return S_ISREG(inode->i_mode) && shmem_mapping(inode->i_mapping) &&
 	       file->f_op == inode->i_fop && !(~file->f_mode & (FMODE_READ | FMODE_WRITE)) &&
-	       !IS_APPEND(inode) &&
-	       !(READ_ONCE(SHMEM_I(inode)->seals) & (F_SEAL_WRITE | F_SEAL_FUTURE_WRITE));
+	       !IS_APPEND(inode) && (READ_ONCE(SHMEM_I(inode)->seals) & relevant) == F_SEAL_SEAL;
 }
 
 /* Like a fault, this fills a hole, and fails for a page beyond the end of the file. */
