@@ -495,9 +495,14 @@ static void store_to_arena(void)
 
 static void maps_only_at_home(int fd)
 {
+	volatile int *value;
+
 	MUST((arena = fd) >= 0 && !ftruncate(arena, 2 * PAGE));
 	goes_home_for(store_to_arena);
-	MUST(*map_arena() == 7);
+	value = map_arena();
+	MUST(*value == 7);
+	// A later child that inherited this mapping could not move.
+	MUST(!munmap((void *)value, PAGE) && !close(arena));
 }
 
 static void inherited_others(void)
