@@ -98,31 +98,40 @@ impl Batch {
     /// Moves one of the pool's workers to its node. The balancer would not do for this, because it
     /// avoids the nodes that have failed.
     pub(crate) fn place_workers(&self, cluster: &Cluster, fault: &Fault) -> Result<()> {
+        let (job, home) = (self.job, self.home);
+        let main = eventually(&format!("the main process of job {job}"), SOON, || {
+            Ok(self.row(cluster)?["main"].as_str().map(str::to_owned))
+        })?;
+        // This pin also holds the workers that are at home, or have yet to be forked.
+        self.keep_on(cluster, &main, home)?;
         self.goes_beyond(cluster, 0)?;
-        let main = self.row(cluster)?["main"].take();
-        let mut all = cluster.processes(self.home)?;
-        all.retain(|it| it.job == self.job && it.command.contains("pool.py"));
-        let Some(worker) = all.iter().find(|it| main != it.id) else {
-            bail!("job {} has no worker:\n{}", self.job, self.log(cluster)?)
+        let all = cluster.processes(home)?;
+        let mut workers = all.iter().filter(|it| it.job == job && it.id != main);
+        let Some(worker) = workers.next() else {
+            bail!("job {job} has no worker among {all:#?}\n{}", self.log(cluster)?)
         };
-        // When the build overloads their home, the balancer may send these to the failing node.
-        for other in all.iter().filter(|it| fault.spares_pool() && it.id != worker.id) {
-            self.keep_on(cluster, &other.id, self.home)?;
+        self.keep_on(cluster, &worker.id, fault.worker_node)?;
+        if !fault.spares_pool() {
+            return cluster.sh(home, &format!("clusterctl unpin {main}")).map(drop);
         }
-        self.keep_on(cluster, &worker.id, fault.worker_node)
+        // These have left before the pin, and may be on the failing node.
+        let mut away = workers.filter(|it| it.node != format!("node{home}"));
+        away.try_for_each(|it| self.keep_on(cluster, &it.id, home))
     }
 
     /// Pins one of its processes to a node.
     fn keep_on(&self, cluster: &Cluster, id: &str, to: usize) -> Result<()> {
         cluster.sh(self.home, &format!("clusterctl pin {id}"))?;
-        // A move by the balancer may have begun before the pin.
+        let is_there = || -> Result<bool> {
+            let process = cluster.alive(self.home, id)?;
+            Ok(process.node == format!("node{to}") && process.state != "moving")
+        };
         let mut moved = Ok(());
-        let waited = eventually(&format!("{id} to move"), SOON, || {
-            if cluster.alive(self.home, id)?.node != format!("node{to}") {
-                moved = cluster.migrate(id, to);
-                return Ok(moved.is_ok().then_some(()));
-            }
-            Ok(Some(()))
+        let waited = eventually(&format!("{id} to move"), 2 * SOON, || {
+            // The balancer may have begun a move before the pin, which `ps` need not show yet. A
+            // request waits for that move, even if it is then refused as unnecessary.
+            moved = cluster.migrate(id, to);
+            Ok((moved.is_ok() || is_there()?).then_some(()))
         });
         waited.or_else(|error| moved.and(Err(error)))
     }
