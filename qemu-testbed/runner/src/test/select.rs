@@ -18,6 +18,7 @@ pub(super) const SOAK: &[&str] = &[
     "lintian",
     "pressure",
     "soak",
+    "soak-short",
 ];
 
 /// The default on the small kernels: short scenarios that take the locks of each subsystem.
