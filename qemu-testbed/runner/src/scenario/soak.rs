@@ -202,8 +202,13 @@ impl<'a, 'b> Soak<'a, 'b> {
         saved.outlasts(self.db.cluster, fault, is_job_hit)?;
         counts.into_iter().try_for_each(|(batch, it)| batch.goes_beyond(self.db.cluster, it))?;
 
+        // The return of a drained node matters only to its own jobs. Others could begin a further
+        // build meanwhile, which takes minutes.
+        let is_done = |batch: &&Batch| fault.kind == Kind::Drain && batch.home != fault.node;
+        let (done, rest): (Vec<&Batch>, Vec<&Batch>) = batches.iter().partition(is_done);
+        done.iter().try_for_each(|batch| batch.stop(self.db.cluster, fault))?;
         self.repair(fault)?;
-        batches.iter().try_for_each(|batch| batch.stop(self.db.cluster, fault))?;
+        rest.iter().try_for_each(|batch| batch.stop(self.db.cluster, fault))?;
         self.db.settles()?;
         self.db.writes()?;
         let (row, failovers) = (self.db.row()?, usize::from(is_service_hit && is_loss));
@@ -278,8 +283,9 @@ fn cause(db: &mut Database<'_>, fault: &Fault) -> Result<()> {
         Kind::Cut => db.isolate(fault.node, true)?,
         Kind::PowerOff => db.cluster.kill(fault.node)?,
         Kind::Drain | Kind::Maintenance => {
-            // A build cannot leave its home at every moment.
-            let line = format!("clusterctl drain node{} --deadline 5m", fault.node);
+            // A build cannot leave its home at every moment. On a busy host, moving the service and
+            // the checkpointed job alone takes five minutes.
+            let line = format!("clusterctl drain node{} --deadline 20m", fault.node);
             db.cluster.sh(fault.observer(), &line)?;
         }
     }

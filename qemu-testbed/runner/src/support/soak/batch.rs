@@ -2,12 +2,20 @@
 //!
 //! Each of these jobs meets one fault, so a failure has to be explained by that fault.
 
+use std::time::Duration;
+
 use anyhow::{bail, ensure, Context, Result};
 use serde_json::Value;
 
 use super::plan::{Fault, Kind};
 use super::SCRIPTS;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+
+/// The limit for one computation. Beside the other loads, an emulated build can take five minutes.
+const RESULT_MAX: Duration = Duration::from_secs(15 * 60);
+/// One in this many polls for a result also looks for the job's end. `job show` makes every node
+/// list its processes, which takes CPU time from the job.
+const POLLS_PER_ROW: u32 = 10;
 
 /// A script, and what it prints after the number of each computation in an undisturbed run.
 pub(crate) struct Program {
@@ -90,8 +98,12 @@ impl Batch {
 
     /// Waits until it has printed more than `count` results, or has ended.
     pub(crate) fn goes_beyond(&self, cluster: &Cluster, count: usize) -> Result<()> {
-        eventually(&format!("a further result of job {}", self.job), 4 * SOON, || {
-            Ok((self.count(cluster)? > count || is_over(&self.row(cluster)?)).then_some(()))
+        let mut polls: u32 = 0;
+        eventually(&format!("a further result of job {}", self.job), RESULT_MAX, || {
+            polls += 1;
+            let has_more = self.count(cluster)? > count;
+            let is_due = polls.is_multiple_of(POLLS_PER_ROW);
+            Ok((has_more || is_due && is_over(&self.row(cluster)?)).then_some(()))
         })
     }
 
@@ -155,6 +167,9 @@ impl Batch {
     /// Waits for its end, and checks its results. Returns their number too.
     pub(crate) fn finish(&self, cluster: &Cluster, fault: &Fault) -> Result<(End, usize)> {
         let job = self.job;
+        // Unlike polling, this costs no CPU time. The job's row says more than its exit status.
+        let wait = format!("clusterctl job wait {job} --timeout {}m", RESULT_MAX.as_secs() / 60);
+        cluster.capture(self.home, &wait)?;
         cluster.ended(self.home, job, 4 * SOON)?;
         let row = eventually(&format!("the exit status of job {job}"), SOON, || {
             Ok(Some(self.row(cluster)?).filter(is_over))

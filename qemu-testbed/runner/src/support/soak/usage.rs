@@ -91,7 +91,10 @@ impl Usage {
     pub(crate) fn is_regained(&self, cluster: &Cluster, node: usize, since: Since) -> Result<()> {
         const DETAILS: &str = "cd /proc/$(systemctl show -P MainPID holond); \
             readlink fd/* | sort | uniq -c; cat task/*/comm | sort | uniq -c; \
-            du -k -d 2 /var/lib/holon";
+            du -k -d 2 /var/lib/holon; grep -e SUnreclaim -e VmallocUsed /proc/meminfo; \
+            awk 'NR > 2 { print int($3 * $4 / 1024), $1 }' /proc/slabinfo | sort -rn | head -20; \
+            awk '/pages=/ { sum[$3] += $2 / 1024 } END { for (it in sum) print sum[it], it }' \
+                /proc/vmallocinfo | sort -rn | head";
         let mut leaks = Vec::new();
         let waited = eventually(&format!("node{node} to free what it has used"), 3 * SOON, || {
             let now = Self::of(cluster, node)?;
