@@ -141,10 +141,15 @@ pub(crate) struct Commands(Mutex<HashMap<ProcessId, (String, Instant)>>);
 
 impl Commands {
     /// Notes the command line of a process that is here or comes soon.
-    pub(crate) fn note(&self, id: ProcessId, command: String) {
-        let mut known = self.0.lock();
+    fn note(&self, id: ProcessId, command: String) {
+        self.note_all([(id, command)]);
+    }
+
+    /// Like [`Self::note`], for the processes of a tree.
+    pub(crate) fn note_all(&self, all: impl IntoIterator<Item = (ProcessId, String)>) {
+        let (mut known, now) = (self.0.lock(), Instant::now());
         known.retain(|_, (_, at)| at.elapsed() < COMMAND_TIME);
-        known.insert(id, (command, Instant::now()));
+        known.extend(all.into_iter().map(|(id, command)| (id, (command, now))));
     }
 
     fn of(&self, id: ProcessId, is_here: bool, name: &str, read: impl Fn() -> String) -> String {
@@ -222,6 +227,33 @@ fn parents(found: &[Found]) -> HashMap<i32, u32> {
         Some((*pid, all.get(&facts.parent).or(leader)?.inner_pid))
     };
     found.iter().filter_map(above).collect()
+}
+
+/// The job PIDs of the processes that would move with the one whose job PID is `root`.
+pub(crate) fn descendants(found: &[Found], root: u32) -> Vec<u32> {
+    let (parents, mut children) = (parents(found), HashMap::<u32, Vec<u32>>::new());
+    for it in found {
+        if let Some(parent) = parents.get(&it.pid) {
+            children.entry(*parent).or_default().push(it.facts.inner_pid);
+        }
+    }
+    let (mut all, mut todo) = (Vec::new(), vec![root]);
+    while let Some(pid) = todo.pop() {
+        let below = children.remove(&pid).unwrap_or_default();
+        all.extend_from_slice(&below);
+        todo.extend(below);
+    }
+    all
+}
+
+/// Whether the process with this host PID certainly has no [`descendants`]. This is much cheaper
+/// than listing its job.
+pub(crate) fn is_alone(pid: i32) -> bool {
+    let Ok(status) = proc_status::read(pid) else { return false };
+    let is_leader = status.nspgid.is_none_or(|ids| ids.first() == Some(&pid));
+    // Each thread has its own list.
+    let children = format!("/proc/{pid}/task/{pid}/children");
+    !is_leader && status.threads == 1 && fs::read(children).is_ok_and(|it| it.is_empty())
 }
 
 /// Builds the rows of the processes that were found, by host PID. `facts_of` looks up a job.
@@ -380,6 +412,29 @@ mod tests {
             Found { job: 3, pid, facts: Facts { parent, group, inner_pid, ..Facts::default() } }
         });
         assert_eq!(parents(&found), HashMap::from([(11, 110), (12, 110)]));
+    }
+
+    #[test]
+    fn a_tree_has_its_grandchildren_and_orphans_but_no_siblings() {
+        const INIT: i32 = 9;
+        let all = [(10, INIT, 10), (11, 10, 10), (12, 11, 10), (13, INIT, 10), (14, INIT, 14)];
+        let found = all.map(|(pid, parent, group): (i32, _, _)| {
+            let inner_pid = pid.unsigned_abs() + 100;
+            Found { job: 3, pid, facts: Facts { parent, group, inner_pid, ..Facts::default() } }
+        });
+        assert_eq!(descendants(&found, 110), [111, 113, 112]);
+        assert_eq!(descendants(&found, 111), [112]);
+        assert!(descendants(&found, 114).is_empty());
+    }
+
+    #[test]
+    fn a_parent_or_the_leader_of_a_group_is_not_alone() {
+        use std::os::unix::process::CommandExt;
+        let mut sleep = std::process::Command::new("sleep");
+        let mut leader = sleep.arg("600").process_group(0).spawn().expect("it starts");
+        let alone = [leader.id(), std::process::id()].map(|pid| is_alone(pid.cast_signed()));
+        leader.kill().and_then(|()| leader.wait()).expect("it ends");
+        assert_eq!(alone, [false, false]);
     }
 
     #[test]

@@ -71,8 +71,18 @@ pub(crate) fn numbered_rows(jobs: &Jobs) -> HashMap<u32, ProcessRow> {
 
 /// Like [`numbered_rows`] for one job, without reading the processes of the others.
 pub(super) fn numbered_rows_of(jobs: &Jobs, job: u32) -> HashMap<u32, ProcessRow> {
+    look_at(jobs, &runs_of(jobs, job)).rows
+}
+
+fn runs_of(jobs: &Jobs, job: u32) -> Vec<cgroup::Instance> {
     let known = jobs.inits.get(job).map(|init| vec![init.instance]);
-    look_at(jobs, &known.unwrap_or_else(|| cgroup::instances_of(job, u32::MAX))).rows
+    known.unwrap_or_else(|| cgroup::instances_of(job, u32::MAX))
+}
+
+/// The processes on this node that would move with `root`, including surrogates.
+pub(crate) fn descendants(jobs: &Jobs, root: ProcessId) -> Vec<ProcessId> {
+    let (found, _) = ps::find(&runs_of(jobs, root.job));
+    ps::descendants(&found, root.pid).into_iter().map(|pid| ProcessId { pid, ..root }).collect()
 }
 
 /// The processes of one run of a job on this node.

@@ -56,9 +56,22 @@ fn gather(mut survey: impl FnMut() -> Survey) -> Vec<ProcessRow> {
             break;
         }
         let again = survey();
-        rows.extend(again.rows.into_iter().filter(|row| sought.contains(&row.id)));
+        rows.extend(trees(again.rows, &sought));
         sought.retain(|id| again.expected.contains(id));
     }
+    rows
+}
+
+/// The rows of `roots` and of their descendants. These leave no surrogate, so no node expects them
+/// until the target has forked them.
+fn trees(mut rows: Vec<ProcessRow>, roots: &HashSet<ProcessId>) -> Vec<ProcessRow> {
+    let link = |row: &ProcessRow| (row.id, ProcessId { pid: row.parent, ..row.id });
+    let parents: HashMap<ProcessId, ProcessId> = rows.iter().map(link).collect();
+    rows.retain(|row| {
+        let line = std::iter::successors(Some(row.id), |id| parents.get(id).copied());
+        // The rows were not read at one instant, so they may form a cycle.
+        line.take(parents.len() + 1).any(|id| roots.contains(&id))
+    });
     rows
 }
 
@@ -133,6 +146,19 @@ mod tests {
         assert_eq!(gathered(&[(&[2, 17], &[17])]), [2, 17], "its body has a row");
         assert_eq!(gathered(&[(&[2], &[17]), (&[2], &[])]), [2], "it has exited");
         assert_eq!(gathered(&[(&[2][..], &[17][..]); SURVEYS_MAX]), [2], "its node is silent");
+    }
+
+    #[test]
+    fn descendants_between_two_nodes_are_listed_with_their_root() {
+        let id = |pid| ProcessId { job: 3, pid };
+        let row = |(pid, parent)| ProcessRow { id: id(pid), parent, ..ProcessRow::default() };
+        let arrived = [(19, 18), (18, 17), (17, 0), (20, 21), (21, 20)].map(row).to_vec();
+        let mut surveys = [Vec::new(), arrived].into_iter();
+        let rows = gather(|| Survey {
+            rows: surveys.next().expect("no further survey is needed"),
+            expected: vec![id(17)],
+        });
+        assert_eq!(rows.iter().map(|row| row.id.pid).collect::<Vec<_>>(), [19, 18, 17]);
     }
 
     #[test]

@@ -82,11 +82,14 @@ pub(crate) struct BindTrace {
 }
 request!(BindTrace => ());
 
-/// Supplies the command line of a process that is about to arrive.
+/// Supplies the command lines of a tree that is about to arrive.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SetCommand {
     pub(crate) process: ProcessId,
     pub(crate) command: String,
+    /// Those of the processes that come with it.
+    #[serde(default)]
+    pub(crate) descendants: Vec<(ProcessId, String)>,
 }
 request!(SetCommand => ());
 
@@ -212,8 +215,8 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
         survey.rows.extend(lent::rows(jobs));
         Ok(survey)
     });
-    handlers.add(jobs, |jobs, SetCommand { process, command }, _| {
-        jobs.commands.note(process, command);
+    handlers.add(jobs, |jobs, SetCommand { process, command, descendants }, _| {
+        jobs.commands.note_all(descendants.into_iter().chain([(process, command)]));
         Ok(())
     });
     handlers.add(jobs, |jobs, request: SignalJob, _| signal_job(jobs, request));

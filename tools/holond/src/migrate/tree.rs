@@ -8,6 +8,7 @@ use crate::cluster::nodes::load;
 use crate::cluster::record::files::Location;
 use crate::host::{ps, tasks};
 use crate::init::portable::STUB_LISTING;
+use crate::job::inventory;
 use crate::job::requests::{Prepare, SetCommand};
 use crate::kernel::blockers::Refusal;
 use crate::kernel::Device;
@@ -15,7 +16,7 @@ use crate::rpc::{CallError, QUERY_TIME};
 use ckpt::cpu::Conflict;
 use holon_api::rows::{EventRow, Explanation, Moved, Reason, FILES_LEFT_BEHIND};
 use holon_api::{ApiError, Code, EventKind, ProcessId};
-use holon_uapi::proc::{EvMigrated, CAUSE_ASKED, CAUSE_BALANCING};
+use holon_uapi::proc::{EvMigrated, ProcInfo, CAUSE_ASKED, CAUSE_BALANCING};
 use holon_uapi::proc::{ROLE_BODY, ROLE_SURROGATE};
 use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
@@ -105,7 +106,7 @@ pub(crate) fn migrate(
     check_target(migrator, process, to, &what)?;
     check_user(migrator, process, to).map_err(|error| ApiError { what: what.clone(), ..error })?;
     note(migrator, EventKind::MigrateStart, process, to, None);
-    send_command(migrator, device, process, to);
+    send_commands(migrator, device, process, to);
     let (end, mut tries) = (Instant::now() + migrator.node.time(MOVE_TIME), Tries::default());
     let (mut collector, mut straggler) = (descendants::Collector::default(), None);
     loop {
@@ -139,9 +140,9 @@ pub(crate) fn migrate(
         let is_transient = was_slow || may_pass(&why) || has_busy_registers(&why);
         let pause = match away {
             _ if !is_transient || !may_retry || Instant::now() > end => None,
-            Some(pid) => {
-                collector.fetch(&migrator.cluster, device, ProcessId { pid, ..process }, requester)
-            }
+            Some(pid) => collector
+                .fetch(&migrator.cluster, device, ProcessId { pid, ..process }, requester)
+                .inspect(|_| send_commands(migrator, device, process, to)),
             None => Some(AGAIN_TIME),
         };
         let Some(pause) = pause else {
@@ -191,7 +192,7 @@ pub(super) fn migrate_once(
     if turn.is_overruled() || migrator.cluster.state().cordons.has(migrator.node.own()) {
         return None;
     }
-    send_command(migrator, device, process, to);
+    send_commands(migrator, device, process, to);
     match device
         .migrate(process, to, migrator.node.time(MOVE_TIME), requester, CAUSE_BALANCING)
         .ok()?
@@ -212,7 +213,7 @@ pub(crate) fn relocate(
     let failed = |why: &str| ApiError::new(Code::Failure, "", why);
     let device =
         migrator.node.device.as_ref().ok_or_else(|| failed(&migrator.node.module_problem))?;
-    send_command(migrator, device, process, to);
+    send_commands(migrator, device, process, to);
     let time = migrator.node.time(MOVE_TIME);
     match device.migrate(process, to, time, requester, cause).map_err(|it| failed(it.desc()))? {
         Ok(attempt) => outcome(migrator, attempt, ""),
@@ -286,15 +287,26 @@ fn outcome(
     })
 }
 
-/// Sends the command line to the target, where reading it would fault on memory that is still here.
-fn send_command(migrator: &Arc<Migrator>, device: &Device, process: ProcessId, to: u32) {
-    let Ok(known) = device.process(process) else { return };
-    let swapped = device.memory_of(None).unwrap_or_default();
-    let swapped = swapped.get(&known.host_pid.unsigned_abs()).copied().unwrap_or(0);
-    let command = ps::command_of(&known, swapped, &migrator.jobs.commands);
+/// Sends the command lines of a tree to the target, where reading them would fault on memory that
+/// is still here. That of a descendant on another node is known only once it is back.
+fn send_commands(migrator: &Arc<Migrator>, device: &Device, process: ProcessId, to: u32) {
+    let Ok(root) = device.process(process) else { return };
+    let (jobs, swapped) = (&migrator.jobs, device.memory_of(None).unwrap_or_default());
+    let pages = |it: &ProcInfo| swapped.get(&it.host_pid.unsigned_abs()).copied().unwrap_or(0);
+    let command = ps::command_of(&root, pages(&root), &jobs.commands);
+    let with_command = |id: ProcessId| {
+        let known = device.process(id).ok().filter(|it| ps::may_run_here(Some(it)))?;
+        Some((id, ps::known_command(&known, pages(&known), &jobs.commands)?))
+    };
+    let mut descendants: Vec<(ProcessId, String)> = Vec::new();
+    if !ps::is_alone(root.host_pid) {
+        let all = inventory::descendants(jobs, process);
+        descendants.extend(all.into_iter().filter_map(with_command));
+    }
+    ps::fit(descendants.iter_mut().map(|(_, command)| command), inventory::COMMANDS_LEN_MAX);
     let migrator = migrator.clone();
     tasks::spawn(move || {
-        let request = SetCommand { process, command };
+        let request = SetCommand { process, command, descendants };
         if let Err(error) = migrator.cluster.call(to, &request, QUERY_TIME) {
             log::info!(
                 "cannot send the command line of {process} to {}: {error}",
@@ -485,6 +497,22 @@ mod tests {
         drop(state);
         let check = |to| check_target(&daemon.migrator, ProcessId { job: 7, pid: 9 }, to, "");
         assert!(check(1).is_ok() && check(2).is_err());
+    }
+
+    #[test]
+    fn the_target_knows_the_command_lines_of_a_whole_tree() {
+        let daemon = crate::daemon::tests::daemon();
+        let id = |pid| ProcessId { job: 7, pid };
+        let shown = |pid| {
+            let arrived = ProcInfo { job: 7, pid, remote_pages: 1, ..ProcInfo::default() };
+            ps::known_command(&arrived, 0, &daemon.jobs.commands)
+        };
+        let descendants = vec![(id(10), "worker 1".to_owned())];
+        let request = SetCommand { process: id(9), command: "pool 4".into(), descendants };
+        daemon.cluster.call(0, &request, QUERY_TIME).expect("noted");
+        assert_eq!([9, 10, 11].map(shown), [Some("pool 4".into()), Some("worker 1".into()), None]);
+        let older = serde_json::from_str::<SetCommand>(r#"{"process":"7.9","command":"pool 4"}"#);
+        assert!(older.expect("release 0.2.0 sends this").descendants.is_empty());
     }
 
     #[test]
