@@ -161,6 +161,8 @@ s64 kpi_fs_path(struct super_block *sb, u64 handle, u8 *out, size_t len);
 int kpi_fs_flush_writes(struct super_block *sb);
 void kpi_fs_start_writeback(struct super_block *sb); /* the same, without waiting */
 int kpi_fs_write_back(struct kpi_file *file); /* for one file */
+/* The same, but returns 1 whenever more pages were written. *pass starts as 0, and is kept. */
+int kpi_fs_write_back_step(struct kpi_file *file, u64 *pass);
 /* Keeps a superblock active. Fails once its shutdown has begun. Neither sleeps. */
 bool kpi_fs_pin(struct super_block *sb);
 void kpi_fs_unpin(struct super_block *sb);

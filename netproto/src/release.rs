@@ -7,6 +7,9 @@ pub const VERSION: u32 = 10;
 /// The first version that accepts [`crate::wire::DatagramKind::Pages`].
 pub const PAGES: u32 = 10;
 
+/// The first version that knows [`crate::msg::migrate::Progress`].
+pub const PROGRESS: u32 = 10;
+
 /// The first version that supports rolling upgrades.
 const FIRST_ROLLING: u32 = 8;
 

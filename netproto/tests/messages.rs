@@ -5,7 +5,7 @@ use netproto::msg::file::{Cancel, Event, Flags, Op, Ref, Reply, Request};
 use netproto::msg::hello::Hello;
 use netproto::msg::migrate::{
     Abort, Cas, CasOutcome, CasResult, Committed, FreezeChunk, ImageKind, Prepare, Prepared,
-    Refused,
+    Progress, Refused,
 };
 use netproto::msg::page::{PageData, PageGet};
 use netproto::msg::space::Done;
@@ -69,6 +69,7 @@ fn golden_payloads() {
              000000000000",
         ),
         (&Prepared { attempt: AttemptId(258) }.encode(), "0201000000000000"),
+        (&Progress { attempt: AttemptId(258) }.encode(), "0201000000000000"),
         (
             &Refused { attempt: AttemptId(1), reason: 0x0203 }.encode(),
             "0100000000000000 0302 000000000000",

@@ -22,6 +22,7 @@
 extern crate alloc;
 
 pub mod attempt;
+mod deadline;
 pub mod directory;
 pub mod effect;
 pub mod eligible;

@@ -2,7 +2,9 @@
 
 use netproto::error::DecodeError;
 use netproto::id::{AttemptId, Epoch, GlobalPid, Slot};
-use netproto::msg::migrate::{Abort, Cas, CasResult, Committed, ImageKind, Prepared, Refused};
+use netproto::msg::migrate::{
+    Abort, Cas, CasResult, Committed, ImageKind, Prepared, Progress, Refused,
+};
 use netproto::msg::Kind;
 
 /// A source's request to migrate a process to this node.
@@ -45,6 +47,8 @@ pub enum Message {
     CasResult(CasResult),
     /// The process runs at the target.
     Committed(Committed),
+    /// The sender's step is advancing. It is not for a peer of an earlier release.
+    Progress(Progress),
 }
 
 /// Longest encoding of a [`Message`].
@@ -78,6 +82,7 @@ const _: () = {
     assert!(Cas::LEN <= MESSAGE_LEN_MAX && CasResult::LEN <= MESSAGE_LEN_MAX);
     assert!(Committed::LEN <= MESSAGE_LEN_MAX && Prepared::LEN <= MESSAGE_LEN_MAX);
     assert!(Refused::LEN <= MESSAGE_LEN_MAX && Abort::LEN <= MESSAGE_LEN_MAX);
+    assert!(Progress::LEN <= MESSAGE_LEN_MAX);
 };
 
 impl Message {
@@ -90,6 +95,7 @@ impl Message {
             Self::Cas(message) => Encoded::new(Cas::KIND, &message.encode()),
             Self::CasResult(message) => Encoded::new(CasResult::KIND, &message.encode()),
             Self::Committed(message) => Encoded::new(Committed::KIND, &message.encode()),
+            Self::Progress(message) => Encoded::new(Progress::KIND, &message.encode()),
         }
     }
 
@@ -102,6 +108,7 @@ impl Message {
             Kind::MIGRATE_CAS => Cas::decode(payload).map(Self::Cas),
             Kind::MIGRATE_CAS_RESULT => CasResult::decode(payload).map(Self::CasResult),
             Kind::MIGRATE_COMMITTED => Committed::decode(payload).map(Self::Committed),
+            Kind::MIGRATE_PROGRESS => Progress::decode(payload).map(Self::Progress),
             _ => return None,
         })
     }

@@ -71,6 +71,9 @@ pub struct Request {
     /// The node freezes a running process at [`Effect::Prepare`] already. There is only one
     /// preparation then.
     pub freezes_first: bool,
+    /// Whether progress extends the timeouts. A move that nobody needs should rather fail than
+    /// hold a process for long.
+    pub is_patient: bool,
     /// About how many private pages its tree has, which extends the timeouts.
     pub pages: u64,
     /// At most how many of them the target copies during the freeze, which extends that further.
@@ -226,7 +229,7 @@ impl Mover {
         self.sources.reserve(1).map_err(no_memory)?;
         let (origin, epoch) = self.origin_and_epoch(process)?;
         let Request { pages, copied, threads, descriptors, .. } = request;
-        let Request { request, work, target, fetching, freezes_first, .. } = request;
+        let Request { request, work, target, fetching, freezes_first, is_patient, .. } = request;
         let start = Start {
             request,
             process,
@@ -235,6 +238,7 @@ impl Mover {
             origin,
             epoch,
             freezes_first,
+            is_patient,
             pages,
             copied,
             threads,

@@ -27,6 +27,9 @@
 //! Before FINAL either side may give up by itself: the target can't run without it. After FINAL
 //! only the origin decides. If it has forgotten the process by the time that the source asks, the
 //! source stays in Reclaiming until COMMITTED or REFUSED tells what was decided before.
+//!
+//! While a slow step advances, the side that performs it sends PROGRESS to the one that waits. That
+//! changes no phase, and only postpones a timeout.
 
 /// The state of a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,12 +6,14 @@
 //!   to the origin's reply, the target's COMMITTED or the loss of the origin.
 //! - An origin that has dropped the entry grants no more swaps, but the target may have won
 //!   earlier. Its reply then decides where the descendants run, which outlive their root.
+//! - Progress only postpones a deadline that exists, and by a bounded time.
 //! - Every request drops its image and is reported exactly once.
 
 use netproto::id::{AttemptId, Epoch, GlobalPid, RequestId, Slot};
-use netproto::msg::migrate::{Abort, Cas, CasOutcome, CasResult, ImageKind};
+use netproto::msg::migrate::{Abort, Cas, CasOutcome, CasResult, ImageKind, Progress};
 use netproto::time::{Duration, Instant};
 
+use crate::deadline::Deadline;
 use crate::effect::{Effect, Effects, Report};
 use crate::failure::Failure;
 use crate::message::Message;
@@ -43,6 +45,7 @@ pub(crate) struct Start {
     pub(crate) origin: Slot,
     pub(crate) epoch: Epoch,
     pub(crate) freezes_first: bool,
+    pub(crate) is_patient: bool,
     pub(crate) pages: u64,
     pub(crate) copied: u64,
     pub(crate) threads: u64,
@@ -101,7 +104,11 @@ pub struct Source {
     word: Option<TargetReply>,
     /// The origin was asked, and has no entry any more.
     is_forgotten: bool,
-    deadline: Option<Instant>,
+    deadline: Option<Deadline>,
+    /// A step has reported progress, so the move is slow rather than stuck.
+    has_progressed: bool,
+    /// Set once the requester's deadline has passed: no step lasts beyond it.
+    overtime_end: Option<Instant>,
     started_at: Instant,
     held_at: Option<Instant>,
     frozen: Duration,
@@ -134,6 +141,8 @@ impl Source {
             word: None,
             is_forgotten: false,
             deadline: None,
+            has_progressed: false,
+            overtime_end: None,
             started_at: now,
             held_at: None,
             frozen: Duration::ZERO,
@@ -177,8 +186,9 @@ impl Source {
         self.start.origin
     }
 
-    pub(crate) const fn deadline(&self) -> Option<Instant> {
-        self.deadline
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        let at = self.deadline?.at();
+        Some(self.overtime_end.map_or(at, |end| end.min(at)))
     }
 
     fn set_phase(&mut self, next: Phase) {
@@ -189,7 +199,7 @@ impl Source {
     /// Starts the migration, or waits for the previous post-copy if `fetching`.
     pub(crate) fn begin(&mut self, fetching: bool, cx: &mut Context<'_>) {
         if fetching {
-            self.deadline = Some(cx.now.after(cx.timing.fetch));
+            self.deadline = Some(Deadline::new(cx.now, cx.timing.fetch, cx.timing));
         } else {
             self.prepare(cx);
         }
@@ -212,7 +222,7 @@ impl Source {
             RunState::Stopped => cx.timing.prepare_stopped,
             RunState::Runs | RunState::Stopping | RunState::Passed => cx.timing.prepare,
         };
-        self.deadline = Some(cx.now.after(bound));
+        self.deadline = Some(Deadline::new(cx.now, bound, cx.timing));
         cx.effects.push(Effect::Prepare {
             attempt: self.attempt,
             process: self.start.process,
@@ -233,7 +243,7 @@ impl Source {
             self.hold = RunState::Stopping;
             self.held_at = Some(cx.now);
         }
-        self.deadline = Some(cx.now.after(cx.timing.freeze));
+        self.deadline = Some(Deadline::new(cx.now, cx.timing.freeze, cx.timing));
         let (attempt, process) = (self.attempt, self.start.process);
         cx.effects.push(Effect::Freeze { attempt, process, has_failed: self.cause.is_some() });
     }
@@ -253,7 +263,7 @@ impl Source {
             return;
         }
         self.set_phase(Phase::Committing);
-        self.deadline = Some(cx.now.after(cx.timing.commit));
+        self.deadline = Some(Deadline::new(cx.now, cx.timing.commit, cx.timing));
         cx.effects.push(Effect::SendFreezeImage {
             attempt: self.attempt,
             process: self.start.process,
@@ -330,17 +340,54 @@ impl Source {
         }
     }
 
+    /// This node's work for the current phase has advanced.
+    pub(crate) fn progressed(&mut self, cx: &mut Context<'_>) {
+        if !self.start.is_patient || self.phase.may_have_committed() {
+            return;
+        }
+        self.renew(cx.now);
+        if self.phase == Phase::Freezing {
+            // The target's wait for FINAL has a limit too.
+            let message = Message::Progress(Progress { attempt: self.attempt });
+            cx.effects.push(Effect::Send { to: self.start.target, message });
+        }
+    }
+
+    /// The target's work for the current phase has advanced.
+    pub(crate) fn target_progressed(&mut self, cx: &mut Context<'_>) {
+        if self.start.is_patient && matches!(self.phase, Phase::Preparing | Phase::Committing) {
+            self.renew(cx.now);
+        }
+    }
+
+    fn renew(&mut self, now: Instant) {
+        if let Some(deadline) = &mut self.deadline {
+            deadline.renew(now);
+            self.has_progressed = true;
+        }
+    }
+
     /// Handles the deadline of the current phase.
     pub(crate) fn timeout(&mut self, cx: &mut Context<'_>) {
-        if self.deadline.is_none_or(|deadline| deadline > cx.now) {
+        if self.deadline().is_none_or(|deadline| deadline > cx.now) {
             return;
         }
         self.deadline = None;
-        self.expire(cx);
+        self.time_out(cx);
     }
 
-    /// Fails after a timeout or the requester's deadline. The phase determines the failure.
+    /// Handles the requester's deadline. A move that has shown progress gets overtime, in which
+    /// the limits of its steps still end it if it gets stuck.
     pub(crate) fn expire(&mut self, cx: &mut Context<'_>) {
+        if self.has_progressed {
+            self.overtime_end.get_or_insert(cx.now.after(cx.timing.overtime));
+        } else {
+            self.time_out(cx);
+        }
+    }
+
+    /// Fails for lack of time. The phase determines the failure.
+    fn time_out(&mut self, cx: &mut Context<'_>) {
         let failure = match self.phase {
             Phase::Waiting => Failure::Fetching,
             Phase::Preparing if self.hold == RunState::Stopped => Failure::ChangesTooFast,

@@ -8,9 +8,12 @@
 //! - A restore that has started ends in either a release or [`Effect::Discard`].
 
 use netproto::id::{Epoch, Slot};
-use netproto::msg::migrate::{Cas, CasOutcome, CasResult, Committed, Prepared, Refused};
+use netproto::msg::migrate::{
+    Cas, CasOutcome, CasResult, Committed, ImageKind, Prepared, Progress, Refused,
+};
 use netproto::time::Instant;
 
+use crate::deadline::Deadline;
 use crate::effect::{Arrival, Effect, Effects};
 use crate::failure::Failure;
 use crate::message::{Message, Offer};
@@ -34,7 +37,7 @@ pub struct Target {
     offer: Offer,
     source: Slot,
     phase: Phase,
-    deadline: Option<Instant>,
+    deadline: Option<Deadline>,
     /// The failure that is sent to the source after the discard.
     refusal: Option<Failure>,
     fetch_bytes: u64,
@@ -68,8 +71,8 @@ impl Target {
         self.phase
     }
 
-    pub(crate) const fn deadline(&self) -> Option<Instant> {
-        self.deadline
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline.map(Deadline::at)
     }
 
     fn set_phase(&mut self, next: Phase) {
@@ -90,7 +93,7 @@ impl Target {
             return;
         }
         self.set_phase(Phase::Restoring);
-        self.deadline = Some(cx.now.after(cx.timing.restore));
+        self.deadline = Some(Deadline::new(cx.now, cx.timing.restore, cx.timing));
         cx.effects.push(Effect::Restore {
             attempt: self.offer.attempt,
             process: self.offer.process,
@@ -104,7 +107,7 @@ impl Target {
             return;
         }
         self.set_phase(Phase::Prepared);
-        self.deadline = Some(cx.now.after(cx.timing.prepared));
+        self.deadline = Some(Deadline::new(cx.now, cx.timing.prepared, cx.timing));
         let message = Message::Prepared(Prepared { attempt: self.offer.attempt });
         cx.effects.push(Effect::Send { to: self.source, message });
     }
@@ -119,7 +122,7 @@ impl Target {
             return;
         }
         self.set_phase(Phase::Applying);
-        self.deadline = Some(cx.now.after(cx.timing.apply));
+        self.deadline = Some(Deadline::new(cx.now, cx.timing.apply, cx.timing));
         cx.effects.push(Effect::Apply { attempt: self.offer.attempt, process: self.offer.process });
     }
 
@@ -220,9 +223,32 @@ impl Target {
         }
     }
 
+    /// The helpers have advanced. A placed exec gets no more time, because it can run elsewhere.
+    pub(crate) fn progressed(&mut self, cx: &mut Context<'_>) {
+        let is_working = matches!(self.phase, Phase::Restoring | Phase::Applying);
+        if is_working && self.offer.kind == ImageKind::Live {
+            self.renew(cx.now);
+            let message = Message::Progress(Progress { attempt: self.offer.attempt });
+            cx.effects.push(Effect::Send { to: self.source, message });
+        }
+    }
+
+    /// The source's freeze has advanced.
+    pub(crate) fn source_progressed(&mut self, cx: &mut Context<'_>) {
+        if self.phase == Phase::Prepared {
+            self.renew(cx.now);
+        }
+    }
+
+    fn renew(&mut self, now: Instant) {
+        if let Some(deadline) = &mut self.deadline {
+            deadline.renew(now);
+        }
+    }
+
     /// Handles the deadline of the current phase.
     pub(crate) fn timeout(&mut self, cx: &mut Context<'_>) {
-        if self.deadline.is_some_and(|deadline| deadline <= cx.now) {
+        if self.deadline().is_some_and(|deadline| deadline <= cx.now) {
             self.deadline = None;
             self.failed(Failure::Timeout, cx);
         }

@@ -12,7 +12,8 @@ const STEPS: u64 = PREPARATIONS + 2;
 const DESCRIPTORS_COUNTED_MAX: u64 = 4096;
 
 /// The timeouts of a migration. One aborts an attempt before the commit, or makes the source query
-/// the origin. It never decides the outcome of a commit.
+/// the origin. It never decides the outcome of a commit. The timeout of a step starts anew whenever
+/// the step advances, within [`Self::overtime`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// Source: how long the fetch after the last move may still take.
@@ -48,6 +49,10 @@ pub struct Timing {
     /// What each descriptor of a tree adds to a preparation. The target opens a process's files one
     /// by one, and each can take two round trips to the home.
     pub prepare_per_descriptor: Duration,
+    /// The most that progress adds to a step, and to the time that a requester allows for a move.
+    pub overtime: Duration,
+    /// The shortest time between two reports of progress. A faster move makes none.
+    pub progress_period: Duration,
 }
 
 impl Timing {
@@ -68,6 +73,8 @@ impl Timing {
             copy_per_mib: Duration::from_ms(50),
             step_per_thread: Duration::from_ms(4),
             prepare_per_descriptor: Duration::from_ms(2),
+            overtime: Duration::from_ms(60_000),
+            progress_period: Duration::from_ms(250),
         }
     }
 
@@ -176,6 +183,8 @@ impl Timing {
             copy_per_mib: scale(self.copy_per_mib),
             step_per_thread: scale(self.step_per_thread),
             prepare_per_descriptor: scale(self.prepare_per_descriptor),
+            overtime: scale(self.overtime),
+            progress_period: scale(self.progress_period),
         }
     }
 }

@@ -35,6 +35,7 @@ fn preparations_ms(descriptors: u64, timescale: u32) -> [u64; 3] {
         target: peer(),
         fetching: false,
         freezes_first: false,
+        is_patient: false,
         pages: 0,
         copied: 0,
         threads: 0,

@@ -262,6 +262,7 @@ fn request(pid: u32, target: u8) -> Request {
         target: slot(target),
         fetching: false,
         freezes_first: false,
+        is_patient: false,
         pages: 0,
         copied: 0,
         threads: 0,

@@ -117,7 +117,8 @@ fn earliest_deadline(proc: &Runtime) -> u64 {
     all.min().unwrap_or(u64::MAX)
 }
 
-/// Aborts a migration whose deadline has passed, unless its target may already commit it.
+/// Aborts a migration whose deadline has passed, unless its target may already commit it or its
+/// progress has earned it overtime.
 fn expire_overdue(proc: &Runtime) {
     let now_ns = clock::now_ns();
     if earliest_deadline(proc) > now_ns {
@@ -155,6 +156,12 @@ fn handle(proc: &'static Runtime, assemblies: &mut Assemblies, input: Input) {
                 Ok(_) => {}
                 Err(failure) => mover.capture_failed(now, attempt, failure),
             });
+        }
+        Input::DumpProgressed(process) => {
+            with_mover(proc, |mover, now| mover.dump_progressed(now, process));
+        }
+        Input::RestoreProgressed(attempt) => {
+            with_mover(proc, |mover, now| mover.restore_progressed(now, attempt));
         }
         Input::Killed(process) => {
             with_mover(proc, |mover, now| mover.killed(now, process));

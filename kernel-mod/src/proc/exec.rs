@@ -392,6 +392,7 @@ fn offer(
         target: chosen.target,
         fetching: false,
         freezes_first: false,
+        is_patient: false,
         pages: 0,
         copied: 0,
         threads: 0,

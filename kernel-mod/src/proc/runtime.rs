@@ -2,6 +2,7 @@
 //! report to the driver through this queue, and never call it.
 
 mod outbox;
+pub(crate) mod pulse;
 pub(crate) mod residents;
 pub(crate) mod rpc;
 pub(crate) mod watches;
@@ -40,12 +41,16 @@ pub(crate) enum Input {
     PeerDown(Slot),
     /// A dump step has finished on this node, the source.
     Source(AttemptId, core::result::Result<StepResult, Failure>),
+    /// The dump of a process has advanced.
+    DumpProgressed(GlobalPid),
     /// A process that is being moved away was killed.
     Killed(GlobalPid),
     /// All memory from the previous migration of a process has arrived.
     Fetched(GlobalPid),
     /// A restore step has finished on this node, the target.
     Target(AttemptId, core::result::Result<StepResult, Failure>),
+    /// A restore step has advanced.
+    RestoreProgressed(AttemptId),
     /// A migration to this node was committed, but the process had died before it could run.
     /// Carries its origin and epoch.
     DiedBeforeRelease(GlobalPid, Slot, Epoch),

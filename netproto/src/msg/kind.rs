@@ -67,6 +67,8 @@ kinds! {
     0x0207 MIGRATE_COMMITTED: Control,
     /// The attempt is aborted: [`migrate::Abort`].
     0x0208 MIGRATE_ABORT: Control,
+    /// A slow step is advancing: [`migrate::Progress`].
+    0x0209 MIGRATE_PROGRESS: Control,
 
     /// A signal for a body, or for a relative from a body: [`surrogate::Signal`].
     0x0301 SURROGATE_SIGNAL: Control,

@@ -37,6 +37,36 @@ impl Prepared {
     }
 }
 
+/// The step that the receiver waits for is slow, but advancing. Either side may send it, to a peer
+/// that has [`crate::release::PROGRESS`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Progress {
+    /// The attempt.
+    pub attempt: AttemptId,
+}
+
+impl Progress {
+    /// The message kind.
+    pub const KIND: Kind = Kind::MIGRATE_PROGRESS;
+    /// The encoded length.
+    pub const LEN: usize = 8;
+
+    /// Encodes the payload.
+    #[must_use]
+    pub fn encode(&self) -> [u8; Self::LEN] {
+        self.attempt.0.to_le_bytes()
+    }
+
+    /// Decodes and validates the payload.
+    ///
+    /// # Errors
+    /// Wrong length.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let attempt: &U64 = exact(bytes)?;
+        Ok(Self { attempt: AttemptId(attempt.get()) })
+    }
+}
+
 #[derive(FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 struct ReasonWire {

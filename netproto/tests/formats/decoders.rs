@@ -7,7 +7,7 @@ use netproto::msg::file::{Cancel, Event, Ref, Reply, Request, Status};
 use netproto::msg::fs;
 use netproto::msg::hello::Hello;
 use netproto::msg::migrate::{
-    Abort, Cas, CasOutcome, CasResult, Committed, FreezeChunk, Prepare, Prepared, Refused,
+    Abort, Cas, CasOutcome, CasResult, Committed, FreezeChunk, Prepare, Prepared, Progress, Refused,
 };
 use netproto::msg::page::{HeldPage, PageData, PageGet, PageStatus};
 use netproto::msg::rswap::{self, Batch, HandBack, HandBackReason, Limit, Offer, SwapGet};
@@ -102,6 +102,10 @@ fn migrate(kind: Kind, bytes: &[u8]) -> Read {
         }
         Prepared::KIND => {
             let it = Prepared::decode(bytes).ok()?;
+            Some((vec![it.attempt.0], it.encode().to_vec()))
+        }
+        Progress::KIND => {
+            let it = Progress::decode(bytes).ok()?;
             Some((vec![it.attempt.0], it.encode().to_vec()))
         }
         Refused::KIND => {

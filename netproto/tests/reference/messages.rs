@@ -199,6 +199,7 @@ pub(crate) const MESSAGES: &[(u16, Format)] = &[
         nothing,
     ),
     message(0x0208, "MIGRATE_ABORT", 16, REASON, nothing),
+    message(0x0209, "MIGRATE_PROGRESS", 8, NUMBER, nothing),
     message(
         0x0301,
         "SURROGATE_SIGNAL",

@@ -1,7 +1,9 @@
 //! Messages, completions and time.
 
 use netproto::id::{AttemptId, Epoch, GlobalPid, Slot};
-use netproto::msg::migrate::{Abort, Cas, CasOutcome, CasResult, Committed, Prepared, Refused};
+use netproto::msg::migrate::{
+    Abort, Cas, CasOutcome, CasResult, Committed, Prepared, Progress, Refused,
+};
 use netproto::time::Instant;
 
 use super::{Mover, ABORTED_LEN};
@@ -29,6 +31,7 @@ impl Mover {
             Message::Cas(message) => self.handle_cas(from, message),
             Message::CasResult(message) => self.handle_cas_result(from, message),
             Message::Committed(message) => self.handle_committed(from, message),
+            Message::Progress(message) => self.handle_progress(from, message),
         }
     }
 
@@ -79,6 +82,15 @@ impl Mover {
                 source.committed(message.epoch, cx);
             }
         });
+    }
+
+    /// One for an attempt that has just ended is normal, and is not counted as stale.
+    fn handle_progress(&mut self, from: Slot, Progress { attempt }: Progress) {
+        if let Some(process) = self.sent_to(attempt, from) {
+            self.with_source(process, Source::target_progressed);
+        } else if self.targets.get(attempt).is_some_and(|target| target.source() == from) {
+            self.with_target(attempt, Target::source_progressed);
+        }
     }
 
     fn handle_abort(&mut self, from: Slot, message: Abort) {
@@ -227,10 +239,18 @@ impl Mover {
         self.command_source(now, process, Failure::Aborted);
     }
 
-    /// Like [`Self::abort`], because the requester's deadline has passed.
+    /// Like [`Self::abort`], because the requester's deadline has passed. A move that has shown
+    /// progress continues for at most [`crate::Timing::overtime`].
     pub fn expire(&mut self, now: Instant, process: GlobalPid) {
         self.now = now;
         self.with_source(process, Source::expire);
+        self.pump();
+    }
+
+    /// The work for the migration of a process has advanced on this node, its source.
+    pub fn dump_progressed(&mut self, now: Instant, process: GlobalPid) {
+        self.now = now;
+        self.with_source(process, Source::progressed);
         self.pump();
     }
 
@@ -262,6 +282,11 @@ impl Mover {
         self.now = now;
         self.with_target(attempt, input);
         self.pump();
+    }
+
+    /// [`Effect::Restore`] or [`Effect::Apply`] has advanced.
+    pub fn restore_progressed(&mut self, now: Instant, attempt: AttemptId) {
+        self.complete_target(now, attempt, Target::progressed);
     }
 
     /// [`Effect::Restore`] is done.

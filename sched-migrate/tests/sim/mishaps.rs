@@ -142,6 +142,7 @@ impl World {
                 target,
                 fetching: true,
                 freezes_first: false,
+                is_patient: false,
                 pages: 0,
                 copied: 0,
                 threads: 0,

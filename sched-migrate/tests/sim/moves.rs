@@ -34,6 +34,7 @@ impl World {
             target,
             fetching,
             freezes_first: false,
+            is_patient: false,
             pages: 0,
             copied: 0,
             threads: 0,

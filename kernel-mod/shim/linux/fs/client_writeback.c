@@ -304,6 +304,31 @@ int kpi_fs_write_back(struct kpi_file *f)
 	return rc ?: filemap_check_wb_err(file->f_mapping, READ_ONCE(file->f_wb_err));
 }
 
+int kpi_fs_write_back_step(struct kpi_file *f, u64 *pass)
+{
+	struct file *file = (struct file *)f;
+	struct inode *inode = file_inode(file);
+	struct holonfs_inode *hi;
+	unsigned long before;
+
+	if (file->f_mapping->a_ops != &holonfs_aops)
+		return kpi_fs_write_back(f);
+	hi = HOLONFS_I(inode);
+	/* One pass is requested for all steps, since a running process keeps dirtying pages. */
+	if (!*pass && holonfs_has_unwritten(inode))
+		*pass = holonfs_request_pass(inode, NULL);
+	before = READ_ONCE(hi->progress_at);
+	while (!wait_var_event_timeout(&hi->passes_done,
+				       smp_load_acquire(&hi->passes_done) >= *pass, HZ / 10)) {
+		/* That one knows how long a killed caller has to wait. */
+		if (fatal_signal_pending(current))
+			return kpi_fs_write_back(f);
+		if (READ_ONCE(hi->progress_at) != before)
+			return 1;
+	}
+	return filemap_check_wb_err(file->f_mapping, READ_ONCE(file->f_wb_err));
+}
+
 void holonfs_writeback_init_inode(struct holonfs_inode *hi)
 {
 	INIT_WORK(&hi->writeback, holonfs_writeback_work);

@@ -90,6 +90,7 @@ fn recounted(
     let mut recounts = 0;
     loop {
         let obstacles = blockers::first(&members);
+        outgoing.note_progress();
         let may_change = match obstacles {
             Some(obstacles) => obstacles.reasons.iter().all(is_counted),
             None => stores::is_choice_doubtful(&members),
@@ -119,7 +120,9 @@ fn freeze_and_snapshot(
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => dump_failure(other),
     })?;
+    outgoing.note_progress();
     let mut members = outgoing.members().map_err(dump_failure)?;
+    outgoing.note_progress();
     members.is_frozen = true;
     members.were_writers_counted = outgoing.were_writers_counted.load(Ordering::Relaxed);
     discount_own_references(outgoing, &mut members);
@@ -167,7 +170,7 @@ pub(crate) fn compare(
         // The image would take the threads' state, which a preparation without a thaw still needs.
         return Ok(StepResult::Incompatible);
     }
-    write_back(&members).map_err(dump_failure)?;
+    write_back(outgoing, &members).map_err(dump_failure)?;
     *freezer.pairs.lock() = sigio::Pairs::of(&members).map_err(dump_failure)?;
     gate::close(freezer, &members).map_err(|obstacles| outgoing.record_obstacles(&obstacles))?;
     match image(outgoing, freezer, &members) {
@@ -192,12 +195,13 @@ fn check_paths(outgoing: &Outgoing, members: &ProcessTree) -> core::result::Resu
 }
 
 /// Writes back the pages that a tree has stored to through shared mappings.
-fn write_back(members: &ProcessTree) -> Result {
+fn write_back(outgoing: &Outgoing, members: &ProcessTree) -> Result {
     let mappings = members.all.iter().flat_map(|it| &it.snapshot.mappings);
     // The mapping of a child that has exited may live on in an earlier attempt's address space.
     let open = members.all.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
     let memfds = open.filter(|it| client::open_of(it).is_some() && handle::has_no_path(it));
-    mappings.filter_map(writable_holonfs_file).chain(memfds).try_for_each(client::write_back)
+    let mut files = mappings.filter_map(writable_holonfs_file).chain(memfds);
+    files.try_for_each(|file| client::write_back_reporting(file, || outgoing.note_progress()))
 }
 
 fn has_closed_a_file(outgoing: &Outgoing, members: &ProcessTree) -> bool {
@@ -294,6 +298,7 @@ fn changes(
 ) -> Result<Vec<Compatible>> {
     collected(members.all.iter().zip(manifests).map(|(member, before)| {
         let now = current_manifest(outgoing, members, member, before)?;
+        outgoing.note_progress();
         diff(before, &now, DiffLimits { changes_max: CHANGES_MAX }).map_err(|difference| {
             log::debug!("{}: changed since its manifest: {difference}", member.process);
             if difference == Incompatible::NoMemory {

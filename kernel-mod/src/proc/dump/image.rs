@@ -203,7 +203,8 @@ fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Dump
     // preparation would add to those.
     let stored = stores::WritableFiles::of(members)?;
     let reads_ahead = stored.is_empty() && outgoing.take_read_ahead();
-    stored.write_back()?;
+    outgoing.note_progress();
+    stored.write_back(|| outgoing.note_progress())?;
     let home = job::lock()?.jobs.get(outgoing.process.job)?.home;
     let mut out = Dump::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
@@ -224,6 +225,7 @@ fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Dump
             Subject { process, parent_pid, is_group_leaderless, kernel_build, terminal, ..of_root };
         let opener = Opener::new(&member.task, process.job)?;
         let files = dump::table(&snapshot.outline.fds, &mut |fd, _| {
+            outgoing.note_progress();
             if let Some(kind) = replaced::describe(members, &fd.file)? {
                 return Ok(Some(kind));
             }
@@ -242,6 +244,7 @@ fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Dump
         }
         fs::allow_credentials(process.job, &manifest.creds)?;
         out.manifests.push(manifest);
+        outgoing.note_progress();
     }
     Ok(out)
 }

@@ -21,6 +21,7 @@ use crate::{
     proc::{
         inspect::members,
         object::{fd::dump::Exported, stores},
+        runtime::{pulse::Pulse, Input},
         surrogate::record::RECORDS,
         types::{
             cause::{Cause, ROOT},
@@ -108,8 +109,9 @@ pub(crate) struct Outgoing {
     pub(crate) dump: Mutex<Option<Dump>>,
     /// The deadline of the request in ns, or [`u64::MAX`] if it has none.
     deadline_ns: AtomicU64,
-    /// By how much that deadline was extended for the size of the tree.
+    /// By how much the size of the tree and the move's progress can extend that deadline.
     pub(crate) extra_ns: AtomicU64,
+    pulse: Pulse,
     /// The blockers that were found after the migration had started.
     obstacles: SpinLock<Obstacles>,
     /// The time for which the tree was frozen for inspections. The state machines do not know of
@@ -173,6 +175,7 @@ impl Outgoing {
             dump: Mutex::new(lock_class!(c"holon-out"), None)?,
             deadline_ns: AtomicU64::new(u64::MAX),
             extra_ns: AtomicU64::new(0),
+            pulse: Pulse::starting_now(),
             obstacles: SpinLock::new(lock_class!(c"holon-trouble"), Obstacles::default())?,
             inspection_freeze_ns: AtomicU64::new(0),
             private_files: Mutex::new(lock_class!(c"holon-private-files"), Table::new())?,
@@ -208,6 +211,15 @@ impl Outgoing {
     /// Inspects the process tree without freezing it.
     pub(crate) fn members(&self) -> Result<Box<ProcessTree>> {
         inspect_tree(self.process, &self.task, &self.init, self.cause)
+    }
+
+    /// Notes that a worker has completed a part of the current step. May sleep.
+    #[inline(never)]
+    pub(crate) fn note_progress(&self) {
+        // The process may be in another move by now.
+        if !self.is_over() {
+            self.pulse.beat(|| Input::DumpProgressed(self.process));
+        }
     }
 
     /// Sets the deadline at which the migration is aborted, if it still can be.

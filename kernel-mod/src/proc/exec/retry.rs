@@ -102,6 +102,7 @@ fn restart_remotely(
         target,
         fetching: false,
         freezes_first: false,
+        is_patient: false,
         pages: 0,
         copied: 0,
         threads: 0,

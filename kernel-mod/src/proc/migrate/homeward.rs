@@ -148,7 +148,7 @@ fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
     let (pause, mut end_ns) = (PAUSE * net::timescale(), until_ns);
     match under_way() {
         Some(outgoing) => {
-            // A large tree gets more time to finish a migration, but not to begin another.
+            // A large or slow tree gets more time to finish a migration, but not to begin another.
             let extended_ns = until_ns.saturating_add(outgoing.extra_ns.load(Ordering::Relaxed));
             returns.with_current(reason.key(), |entry| entry.extended_ns = extended_ns)?;
             outgoing.wait_finished(time_left(extended_ns));

@@ -59,6 +59,7 @@ fn send_manifest(outgoing: &Outgoing, plan: &Plan, bytes: &[u8]) -> Result<(), F
             offset: offset as u32,
         };
         send_fragment(plan.target, class, kind, &[&header.encode(), fragment])?;
+        outgoing.note_progress();
     }
     Ok(())
 }

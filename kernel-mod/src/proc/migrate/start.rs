@@ -107,14 +107,15 @@ impl Preliminaries {
     }
 
     /// The request for a move that has nothing to wait for.
-    fn request(&self, id: u64, process: GlobalPid, target: Slot, freezes_first: bool) -> Request {
+    fn request(&self, id: u64, process: GlobalPid, target: Slot, cause: Cause) -> Request {
         Request {
             request: RequestId(id),
             process,
             work: Work::Running,
             target,
             fetching: false,
-            freezes_first,
+            freezes_first: matches!(cause, Cause::Relocation { .. }),
+            is_patient: !matches!(cause, Cause::Balancing { .. }),
             pages: self.pages,
             copied: self.copied,
             threads: self.threads,
@@ -218,7 +219,7 @@ fn start(
     let extra_ns = first.extra_ns(timing);
     let id = proc.next_request();
     let is_relocation = matches!(cause, Cause::Relocation { .. });
-    let request = first.request(id, process, target, is_relocation);
+    let request = first.request(id, process, target, cause);
     let Preliminaries { stored, watched, pages, threads, .. } = first;
     let is_adopted = {
         let tables = proc.tables.lock();
@@ -230,7 +231,7 @@ fn start(
     }
     let what = OutgoingKind::Tree { is_adopted, cause };
     let outgoing = Outgoing::new(process, task.clone(), init, id, what).map_err(dump_failure)?;
-    outgoing.extra_ns.store(extra_ns, Ordering::Relaxed);
+    outgoing.extra_ns.store(extra_ns.saturating_add(timing.overtime.as_ns()), Ordering::Relaxed);
     outgoing.set_deadline(until_ns.saturating_add(extra_ns));
     let spaces = {
         let mut tables = wait_for_inspections(proc, process)?;
@@ -259,7 +260,7 @@ fn start(
             Duration::from_nanos(timing.for_pages(pages).for_threads(threads).fetch.as_ns());
         let waits = proc.fetches.push(move || {
             // The preparation repeats the writeback, and reports its errors.
-            let _ = stored.map(WritableFiles::write_back);
+            let _ = stored.map(|files| files.write_back(|| outgoing.note_progress()));
             let is_fetched = spaces.iter().all(|it| it.wait_complete(bound).is_ok());
             if is_fetched && !watched.is_empty() {
                 let watch = hot::Watch::begin(&watched, |time| outgoing.wait_finished(time));

@@ -197,8 +197,8 @@ impl WritableFiles {
         self.0.is_empty()
     }
 
-    pub(crate) fn write_back(self) -> Result {
-        self.0.iter().try_for_each(|(_, file)| client::write_back(file))
+    pub(crate) fn write_back(self, on_progress: impl Fn()) -> Result {
+        self.0.iter().try_for_each(|(_, file)| client::write_back_reporting(file, &on_progress))
     }
 }
 

@@ -49,6 +49,7 @@ pub(crate) fn open_ahead(current: &CurrentTask, incoming: &Incoming, member: &Me
         return install(current, files, &opened);
     }
     let opened = collected(files.each().map(|(first, kind)| {
+        incoming.note_progress();
         (!remote::changes_flags(kind))
             .then(|| open_as(incoming, member, first.fd, kind))
             .transpose()
@@ -211,6 +212,7 @@ impl Rebuilt<'_> {
         }
         adjust(&file, kind)?;
         self.opened.push(file);
+        self.incoming.note_progress();
         Ok(())
     }
 

@@ -36,7 +36,7 @@ use crate::{
             fd::{dump::Exported, handle},
             group_stop,
         },
-        runtime::{self, residents::WITHOUT_SURROGATE, Input},
+        runtime::{self, pulse::Pulse, residents::WITHOUT_SURROGATE, Input},
         surrogate::{
             self,
             record::{Record, RECORDS},
@@ -107,6 +107,7 @@ pub(crate) struct Incoming {
     /// Files that stay available until the helper has them.
     files: Mutex<Vec<Exported>>,
     state: SpinLock<State>,
+    pulse: Pulse,
     _hold: ModuleRef,
 }
 
@@ -145,6 +146,7 @@ impl Incoming {
             segments: Mutex::new(lock_class!(c"holon-segments"), Vec::new())?,
             files: Mutex::new(lock_class!(c"holon-incoming-files"), Vec::new())?,
             state: SpinLock::new(lock_class!(c"holon-incoming"), state)?,
+            pulse: Pulse::starting_now(),
             _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         })
     }
@@ -249,11 +251,19 @@ impl Incoming {
         }
     }
 
+    /// Notes that a helper has completed a part of the current step. May sleep.
+    #[inline(never)]
+    pub(crate) fn note_progress(&self) {
+        self.pulse.beat(|| Input::RestoreProgressed(self.attempt));
+    }
+
     /// Counts a parked thread. After the last one in the manifests, the restore is reported as
     /// done.
     pub(crate) fn ready(&self) {
         if count_down(&mut self.state.lock().unready) {
             self.report(Ok(StepResult::Restored));
+        } else {
+            self.note_progress();
         }
     }
 
@@ -264,6 +274,8 @@ impl Incoming {
             self.report(Ok(StepResult::Applied(
                 self.members.iter().filter_map(away).sum::<u64>() * 4096,
             )));
+        } else {
+            self.note_progress();
         }
     }
 

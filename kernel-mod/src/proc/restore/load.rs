@@ -78,6 +78,7 @@ pub(crate) fn image(
     let made = build_address_space(current, member, memory, (&exe, &files, &info))
         .and_then(|()| pages::insert(current, incoming, member))
         .map(|()| {
+            incoming.note_progress();
             let is_cancelled = || incoming.phase() != Phase::Restore;
             file_pages::read_ahead(current, memory, &files, incoming.began_ns, is_cancelled);
         })
@@ -183,6 +184,7 @@ fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRe
     files.try_reserve_exact(memory.vmas.0.len())?;
     let mut last: Option<(&MappedFile, FileRef)> = None;
     for vma in &memory.vmas.0 {
+        incoming.note_progress();
         let (VmaKind::FilePrivate(mapped) | VmaKind::FileShared(mapped)) = &vma.kind else {
             files.push(without_path(incoming, vma)?);
             continue;
@@ -290,6 +292,7 @@ pub(crate) fn apply(
     }
     if incoming.checkpoint.is_none() {
         pages::insert_changed(current, incoming, member, part)?;
+        incoming.note_progress();
         pages::fetch_hot(incoming, member, part);
     }
     for page in &part.contents.segments {

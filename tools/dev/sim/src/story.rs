@@ -99,6 +99,7 @@ fn start_move(cluster: &mut Cluster, at: usize, process: usize, target: usize) {
         target: slot(target),
         fetching: false,
         freezes_first: false,
+        is_patient: false,
         pages: 0,
         copied: 0,
         threads: 0,

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long the module may take for one attempt, and how long attempts are repeated, at
-/// timescale 1. The module extends the first for the size of the tree.
+/// timescale 1. The module extends the first for the size of the tree, and while it advances.
 pub(super) const MOVE_TIME: Duration = Duration::from_secs(30);
 /// How long the module may take to report the result of an attempt.
 pub(super) const RESULT_TIME: Duration = MOVE_TIME.saturating_mul(2);

@@ -88,13 +88,13 @@ pub(crate) fn time_for_memory(cluster: &Cluster) -> Duration {
     Duration::from_nanos(extra.as_ns())
 }
 
-/// What the memory, threads and descriptors of the largest tree add to the timeout of a move, at
-/// timescale 1.
+/// What the memory, threads and descriptors of the largest tree, and its slow progress, can add to
+/// the timeout of a move, at timescale 1.
 pub(crate) fn time_for_tree(cluster: &Cluster) -> Duration {
     let threads = ckpt::limits::THREADS_MAX as u64;
     let timing = sched_migrate::Timing::standard();
     let extra = timing.extra_for_threads(threads).plus(timing.extra_for_descriptors(u64::MAX));
-    time_for_memory(cluster) + Duration::from_nanos(extra.as_ns())
+    time_for_memory(cluster) + Duration::from_nanos(extra.plus(timing.overtime).as_ns())
 }
 
 /// The CPUs that a node offers to placed programs.
