@@ -377,13 +377,15 @@ pub fn write_back(file: &FileRef) -> Result {
     Errno::check(unsafe { raw::kpi_fs_write_back(file.as_raw()) }).map(drop)
 }
 
-/// Like [`write_back`], and calls `on_progress` at intervals while the home keeps taking pages.
+/// Like [`write_back`], and calls `on_progress` at intervals while the home keeps taking pages,
+/// and at the end: many small files can take as long as a large one.
 pub fn write_back_reporting(file: &FileRef, on_progress: impl Fn()) -> Result {
     let mut pass = 0;
     // SAFETY: a live file, a writable pointer.
     while Errno::check(unsafe { raw::kpi_fs_write_back_step(file.as_raw(), &raw mut pass) })? != 0 {
         on_progress();
     }
+    on_progress();
     Ok(())
 }
 

@@ -83,6 +83,7 @@ pub(super) fn freeze_and_write_back(outgoing: &Outgoing) -> core::result::Result
     drop(members);
     for file in written.into_iter().take_while(|_| !outgoing.is_over()) {
         client::write_back(&file).map_err(dump_failure)?;
+        outgoing.note_progress();
     }
     Ok(())
 }
