@@ -238,7 +238,7 @@ pub struct Migrate {
     pub pid: i32,
     /// Target slot (the own one is allowed only with the module's self-test sysctl).
     pub target: u32,
-    /// Bound of the whole attempt; 0: default.
+    /// Bound of the whole attempt, which the tree's size and progress extend; 0: default.
     pub timeout_ms: u32,
     /// UID of the user who asks. Only root may move the processes of others.
     pub requester: u32,
