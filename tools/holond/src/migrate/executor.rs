@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 /// How long the module may take for one attempt, and how long attempts are repeated, at
 /// timescale 1. The module extends the first for the size of the tree, and while it advances.
-pub(super) const MOVE_TIME: Duration = Duration::from_secs(30);
+pub(crate) const MOVE_TIME: Duration = Duration::from_secs(30);
 /// How long the module may take to report the result of an attempt.
 pub(super) const RESULT_TIME: Duration = MOVE_TIME.saturating_mul(2);
 /// How long a whole move may take: its last attempt can start at the end of [`MOVE_TIME`].

@@ -15,7 +15,7 @@ use crate::migrate::tree;
 use holon_api::{ProcessId, ProcessState};
 use holon_uapi::proc::ROLE_SURROGATE;
 use sched_migrate::eligible::Reason;
-use sched_migrate::Failure;
+use sched_migrate::{Failure, Timing};
 use std::collections::HashSet;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -26,7 +26,9 @@ pub(crate) const HAS_WORKSPACE: &str = "it was started with --via, but without -
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 /// The same for the migration of one of the job's processes, which the balancer may have begun.
-const MIGRATION_PATIENCE: Duration = Duration::from_secs(60);
+/// Any other gets overtime while it advances.
+const MIGRATION_PATIENCE: Duration = Duration::from_secs(60)
+    .saturating_add(Duration::from_nanos(Timing::standard().overtime.as_ns()));
 
 /// Makes the checks that do not concern a target.
 pub(crate) fn for_checkpoint(
@@ -258,6 +260,8 @@ mod tests {
             let bits = Reasons::from_iter(reason).bits();
             patience(&Refusal::from_numbers(failure.number().into(), bits).expect("a failure"))
         };
+        let overtime = Duration::from_nanos(Timing::standard().overtime.as_ns());
+        assert!(of(Failure::BeingMoved, None) > crate::migrate::executor::MOVE_TIME + overtime);
         assert_eq!(of(Failure::BeingMoved, None), MIGRATION_PATIENCE);
         assert_eq!(of(Failure::Ineligible, Some(Reason::BeingMoved)), MIGRATION_PATIENCE);
         assert_eq!(of(Failure::Ineligible, Some(Reason::FileLock)), PATIENCE);
