@@ -16,7 +16,7 @@ use crate::{
     job::{list::Relocation, Tables},
     net,
     proc::{
-        dump::manifest,
+        dump::{manifest, outgoing::OUTGOING},
         restore::incoming::INCOMING,
         runtime::{self, residents::SPACES, with_mover, Runtime},
         surrogate::{
@@ -61,7 +61,11 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
         was
     })
     .ok_or(Errno::ENOTCONN)?;
-    set_shutting_down(gate.flags & uapi::ADMISSION_ENDING != 0);
+    let is_ending = gate.flags & uapi::ADMISSION_ENDING != 0;
+    set_shutting_down(is_ending);
+    if is_ending {
+        abort_moves(proc);
+    }
     proc.tables.lock()[&CORDON_REASON] = gate.why;
     let no_guests = flags == uapi::ADMISSION_NO_GUESTS;
     NO_GUESTS.store(no_guests, Ordering::Relaxed);
@@ -163,4 +167,18 @@ fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: u6
     let wanted = pages.saturating_add(coming + fetching).saturating_sub(freed);
     let wanted = wanted.saturating_mul(PAGE_LEN);
     wanted.saturating_add(memory.total / RESERVE_DIVISOR) <= memory.available
+}
+
+/// Cancels the moves from this node, which would not be there to serve their memory.
+#[inline(never)]
+fn abort_moves(proc: &Runtime) {
+    let after = |last: Option<GlobalPid>| {
+        let tables = proc.tables.lock();
+        let mut all = tables[&OUTGOING].iter().map(|(process, _)| process);
+        all.find(|process| last.is_none_or(|last| *process > last))
+    };
+    for process in core::iter::successors(after(None), |last| after(Some(*last))) {
+        with_mover(proc, |mover, now| mover.abort(now, process));
+    }
+    proc.wake_driver();
 }

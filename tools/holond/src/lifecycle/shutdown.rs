@@ -233,16 +233,20 @@ fn end_jobs(instances: &[Instance], say: impl Fn(String)) {
 /// Kills the local processes of other homes' jobs. Their homes see them as lost with this node, as
 /// after a power failure, and restart what they can once this node has left.
 fn lose(device: Option<&Device>, guests: &[Instance], say: impl Fn(String)) {
-    if guests.is_empty() {
-        return;
+    if !guests.is_empty() {
+        announce_end(device);
+        clear_away(guests, say);
     }
+}
+
+/// Tells the module that this node goes down. It then cancels the moves that are still under way.
+pub(super) fn announce_end(device: Option<&Device>) {
     if let Some(Err(errno)) = device.map(Device::lose_bodies) {
         log::error!(
             "cannot announce the shutdown to the module: {errno}; other nodes will see their \
              processes here as killed by a signal"
         );
     }
-    clear_away(guests, say);
 }
 
 fn clear_away(instances: &[Instance], say: impl Fn(String)) {

@@ -155,6 +155,8 @@ fn prepare(jobs: &Arc<Jobs>, connection: &Connection, end: Instant) -> Result<()
         say(format!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256)));
     }
     let stored = evacuate::wait_for_stored(cluster, connection, end);
+    // Even without guests: a process of this home that left now would be killed.
+    shutdown::announce_end(jobs.node.device.as_deref());
     shutdown::lose_guests(jobs, say);
     moved.and(stored)
 }
@@ -203,13 +205,16 @@ fn gather(jobs: &Arc<Jobs>, is_chosen: impl Fn(&JobRecord) -> bool, end: Instant
             let request = Migrate { process: row.id, to: own, requester: ROOT };
             (from != own).then_some((row.id, Move { from, request }))
         };
+        // Read this first, because a move that began before the cordon may yet take one away.
+        let counts = jobs.node.device.as_ref().and_then(|device| device.counts().ok());
+        let is_leaving = counts.is_some_and(|it| it.leaving != 0);
         let list = list::processes(jobs);
         let heads = list.items.iter().filter(|row| is_ours(row.job) && row.parent == 0);
         let moves: Vec<_> = heads.filter_map(plan).collect();
         // Read this last, because a process may just have returned by itself.
         let here = jobs.node.device.as_ref().and_then(|device| device.processes().ok());
         let is_fetching = here.iter().flatten().any(|it| is_ours(it.job) && it.remote_pages != 0);
-        if moves.is_empty() && !is_fetching {
+        if moves.is_empty() && !is_fetching && !is_leaving {
             return Vec::new();
         }
         if Instant::now() > end {
