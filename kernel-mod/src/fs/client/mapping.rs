@@ -30,6 +30,7 @@ const GRACE: Duration = Duration::from_secs(2);
 /// After a move, the source takes a moment to close the mapped files. If the process closes such a
 /// file here first, the home takes the source's reference for a second writer. A server whose
 /// short-lived children each map the same file would then return home right after its move.
+/// After a failed move, the same holds for the target's references.
 #[derive(Default)]
 pub(super) struct Grace(AtomicU64);
 
@@ -41,6 +42,13 @@ impl Grace {
     fn is_over(&self) -> bool {
         clock::now_ns() >= self.0.load(Ordering::Acquire)
     }
+}
+
+/// Begins a [`Grace`] period for a job whose move from this node has failed.
+pub(crate) fn begin_grace(job: JobId) {
+    let Ok(client) = client() else { return };
+    let mounts = client.mounts.lock();
+    mounts.iter().filter(|(_, it)| it.job == job.0).for_each(|(_, it)| it.grace.begin());
 }
 
 /// A mapped file with a writer on another node: a reason for its mappers to migrate home.

@@ -25,7 +25,7 @@ use alloc::sync::Arc;
 
 pub(super) use calls::reply;
 use kapi::{fs::client::Registration, lock_class, module::Unloading, Errno, Global, Mutex, Result};
-pub(crate) use mapping::{Contested, MigrationHooks};
+pub(crate) use mapping::{begin_grace, Contested, MigrationHooks};
 use mount::Mount;
 use netproto::Slot;
 pub(super) use recall_thread::recall;

@@ -10,6 +10,7 @@ use sched_migrate::{effect::Report, Effect, Failure, Message, Work};
 
 use super::{forget_resident, notify, target};
 use crate::{
+    fs,
     job::{
         events::{self, ProcessEvent},
         list::Relocation,
@@ -314,7 +315,11 @@ fn report(proc: &Runtime, report: &Report) {
     let known = outgoing(proc, report.process);
     // If the exec has been restarted, the entry already belongs to the new request.
     let known = known.filter(|outgoing| outgoing.request == report.request.0);
-    if known.is_some() {
+    if let Some(outgoing) = &known {
+        // After a failed move home, a grace period would undo the backoff of the next attempts.
+        if report.result.is_err() && outgoing.kind == ImageKind::Live && !outgoing.is_homeward() {
+            fs::begin_grace(report.process.job);
+        }
         remove_outgoing(proc, report.process);
     }
     match report.work {

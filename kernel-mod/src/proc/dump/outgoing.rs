@@ -190,6 +190,10 @@ impl Outgoing {
         matches!(self.cause, Cause::Relocation { .. })
     }
 
+    pub(crate) fn is_homeward(&self) -> bool {
+        self.cause == Cause::Homeward
+    }
+
     /// The process whose tree moves: the root, or the init if the whole job does.
     pub(crate) fn scope(&self) -> &Task {
         if self.is_relocation() {

@@ -120,7 +120,12 @@ pub(crate) fn forget(reason: u64) {
 pub(crate) fn start_returns(job: JobId, reason: &dyn ReturnReason) -> Result {
     let (proc, until_ns) = (runtime::get()?, clock::now_ns().saturating_add(wait_ns()));
     let _guard = pending::get()?.lock_job(job, until_ns)?;
-    Start { proc, job, reason, until_ns, is_reported: false }.all(&reason.processes()?).map(drop)
+    let processes = reason.processes()?;
+    // The need may have been caused by a move that has failed since.
+    if !reason.is_certain() {
+        return Ok(());
+    }
+    Start { proc, job, reason, until_ns, is_reported: false }.all(&processes).map(drop)
 }
 
 struct Waiter<N>(N);
@@ -147,6 +152,17 @@ fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
     }
     let (pause, mut end_ns) = (PAUSE * net::timescale(), until_ns);
     match under_way() {
+        Some(outgoing) if !outgoing.is_homeward() => {
+            // Such a move has its own time limit, and must not use up the caller's. The state is
+            // dropped first, because after a freeze the caller does not see the move end.
+            returns.forget(reason.key());
+            outgoing.wait_finished(WAIT * net::timescale());
+            if outgoing.is_over() {
+                // It may still be in the table.
+                returns.pause(pause);
+            }
+            return Ok(());
+        }
         Some(outgoing) => {
             // A large or slow tree gets more time to finish a migration, but not to begin another.
             let extended_ns = until_ns.saturating_add(outgoing.extra_ns.load(Ordering::Relaxed));
@@ -158,7 +174,13 @@ fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
         }
         None => returns.pause(pause),
     }
-    (time_left(end_ns) > pause).then_some(()).ok_or(Errno::ETIMEDOUT)
+    if time_left(end_ns) <= pause {
+        return Err(Errno::ETIMEDOUT);
+    }
+    if under_way().is_none() {
+        returns.end_extension(reason.key());
+    }
+    Ok(())
 }
 
 /// Starts the migration of the caller, or of an ancestor with the same need.

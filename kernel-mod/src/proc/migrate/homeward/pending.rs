@@ -41,6 +41,12 @@ pub(super) struct PendingReturn {
 }
 
 impl PendingReturn {
+    /// Whether it still applies. Afterwards the same need starts with new state.
+    fn is_valid(&self, now_ns: u64) -> bool {
+        let until_ns = self.until_ns.max(self.extended_ns);
+        now_ns < until_ns.saturating_add(if self.is_refused { wait_ns() } else { 0 })
+    }
+
     /// Ends the wait, and makes the restarted call fail.
     pub(super) fn refuse(&mut self) {
         self.until_ns = self.until_ns.max(clock::now_ns());
@@ -96,10 +102,7 @@ impl PendingReturns {
     ) -> Result<T> {
         let (space, now_ns, mut all) = (current_mm()?, clock::now_ns(), self.all.lock());
         let key = (space.id(), reason);
-        all.retain(|_, entry| {
-            let until_ns = entry.until_ns.max(entry.extended_ns);
-            now_ns < until_ns.saturating_add(if entry.is_refused { wait_ns() } else { 0 })
-        });
+        all.retain(|_, entry| entry.is_valid(now_ns));
         if all.get(key).is_none() {
             let until_ns = now_ns.saturating_add(wait_ns());
             all.insert(
@@ -120,13 +123,22 @@ impl PendingReturns {
     }
 
     /// Notes that the calling thread has reached its wait, and returns the deadline. Returns `None`
-    /// if another thread has resolved the need in the meantime.
+    /// if another thread has resolved the need in the meantime, or if a freeze has outlasted it.
     pub(super) fn arrive(&self, reason: u64, span_ns: u64) -> Option<u64> {
         let (key, thread) = ((current_mm().ok()?.id(), reason), Task::current_thread().ok()?);
         let mut all = self.all.lock();
-        let entry = all.get_mut(key)?;
+        let entry = all.get_mut(key).filter(|it| it.is_valid(clock::now_ns()))?;
         entry.until_ns = entry.since_ns.saturating_add(span_ns);
         entry.requesters.remove(thread.identity()).map(|()| entry.until_ns)
+    }
+
+    /// Notes that no migration is under way any more, so that the state expires at its deadline.
+    pub(super) fn end_extension(&self, reason: u64) {
+        let Ok(space) = current_mm() else { return };
+        let mut all = self.all.lock();
+        if let Some(entry) = all.get_mut((space.id(), reason)) {
+            entry.extended_ns = 0;
+        }
     }
 
     pub(super) fn forget(&self, reason: u64) {
