@@ -32,7 +32,8 @@ pub const ADMISSION_CORDONED: u32 = 1;
 pub const ADMISSION_LEAVING: u32 = 2;
 /// The node is shutting down. The exit of a killed body is not reported, so its origin treats it as
 /// lost with the node. [`ADMISSION_GET`] omits this flag. Clearing it ends the sessions with those
-/// origins, so that they learn of the loss. Setting it cancels the moves from this node.
+/// origins, so that they learn of the loss. Setting it cancels the moves from this node, and
+/// until it is cleared, a process can leave only if it needs its home.
 pub const ADMISSION_ENDING: u32 = 4;
 /// Only the processes of this node's own jobs and those that return are accepted, and pages held
 /// here are to leave. Not together with [`ADMISSION_CORDONED`].

@@ -10,7 +10,7 @@ use kapi::{
     task::{current, Mapping, Task},
     Result,
 };
-use netproto::{GlobalPid, RequestId, Slot};
+use netproto::{AttemptId, GlobalPid, RequestId, Slot};
 use sched_migrate::{eligible::Reason, source::Work, Failure, Request, Timing};
 
 use super::{
@@ -28,7 +28,10 @@ use crate::{
         inspect::{blockers, facts, paths},
         object::stores::WritableFiles,
         runtime::{residents::SPACES, watches::watch, with_mover, Input, Runtime},
-        surrogate::record::{is_surrogate, RECORDS},
+        surrogate::{
+            record::{is_surrogate, RECORDS},
+            shutdown::is_shutting_down,
+        },
         types::{
             cause::Cause,
             outcome::{dump_failure, Obstacles},
@@ -250,9 +253,7 @@ fn start(
     };
     let fetching = !spaces.is_empty() || stored.is_some() || !watched.is_empty();
     let request = Request { fetching, ..request };
-    // Until this node has been configured, no peer is up.
-    let started = with_mover(proc, |mover, now| mover.start(now, request))
-        .unwrap_or(Err(Failure::TargetDown));
+    let started = submit(proc, request, cause);
     let attempt = started.inspect_err(|_| drop(remove_outgoing(proc, process)))?;
     if fetching {
         // If the fetch fails or times out, the state machine's equal timeout ends the move.
@@ -276,6 +277,23 @@ fn start(
     }
     proc.wake_driver();
     Ok(id)
+}
+
+/// Hands a request to the state machine. A node that is going down lets only guests go home.
+fn submit(
+    proc: &Runtime,
+    request: Request,
+    cause: Cause,
+) -> core::result::Result<AttemptId, Failure> {
+    let started = with_mover(proc, |mover, now| {
+        // Under the mover's lock, a move either sees the flag or is cancelled by whoever sets it.
+        if is_shutting_down() && cause != Cause::Homeward {
+            return Err(Failure::Aborted);
+        }
+        mover.start(now, request)
+    });
+    // Until this node has been configured, no peer is up.
+    started.unwrap_or(Err(Failure::TargetDown))
 }
 
 /// The address spaces in a tree that are still fetching pages after their previous move.

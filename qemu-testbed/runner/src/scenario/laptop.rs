@@ -5,17 +5,24 @@ use anyhow::{ensure, Result};
 use crate::instance::control::Encryption;
 use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, SOON};
+use crate::support::counters::{self, until_changed, STARTED};
 use crate::support::joining::{self, is_healthy};
 use crate::support::kills::kill_job;
-use crate::support::network::RESTORE_MAC;
+use crate::support::network::{between, RESTORE_MAC};
 use crate::support::scenario::{long, Scenario};
+use crate::switch::Faults;
 
-pub(crate) const ALL: &[Scenario] =
-    &[long("suspend", suspend).packaged(), long("join-new-address", new_address)];
+pub(crate) const ALL: &[Scenario] = &[
+    long("suspend", suspend).packaged(),
+    long("suspend-leaving", leaving).packaged(),
+    long("join-new-address", new_address),
+];
 
 const DROP_IN: &str = "/run/systemd/system/systemd-suspend.service.d";
 /// At a time scale of 4, a failed node is declared dead after 76 s.
 const SLEEP_S: u32 = 90;
+/// Exists while node3 is prepared for a sleep that it does not enter.
+const PREPARED: &str = "/run/prepared-for-sleep";
 const TOML: &str = "/etc/holon/nodes.toml";
 
 fn count(cluster: &Cluster, node: usize, kind: &str) -> Result<usize> {
@@ -74,6 +81,43 @@ fn suspend(cluster: &mut Cluster) -> Result<()> {
         Ok((row["home"] == "node3" && row["state"] == "running").then_some(()))
     })?;
     [guest.0, own.0, restartable, service].into_iter().try_for_each(|job| kill_job(cluster, job))
+}
+
+/// A process is leaving node3, its home, when that prepares to sleep. It is at home afterwards, and
+/// cannot leave until the sleep is abandoned.
+fn leaving(cluster: &mut Cluster) -> Result<()> {
+    let job = cluster.run(3, "--on node3 --no-balance -- sleep 580000")?;
+    let id = cluster.find(3, job, "sleep")?;
+    // After this round trip node2 has the job's namespaces, so the next move starts at once.
+    for node in [2, 3] {
+        cluster.migrate(&id, node)?;
+        cluster.fetched(3, &id)?;
+    }
+    let wait = format!("touch {PREPARED}; while test -e {PREPARED}; do sleep 1; done");
+    let unit = quote(&format!("[Service]\nExecStart=\nExecStart=sh -c '{wait}'\n"));
+    let file = format!("printf %s {unit} >{DROP_IN}/awake.conf");
+    cluster.sh(3, &format!("mkdir -p {DROP_IN} && {file} && systemctl daemon-reload"))?;
+    let reopened = count(cluster, 3, "node-uncordoned")?;
+
+    // Over a slow link the move outlasts a preparation that does not wait for it.
+    between(cluster, 2, 3, Faults { delay_ms: 500, ..Faults::default() })?;
+    let started = until_changed(STARTED, counters::read(cluster, 3, STARTED)?);
+    let leave = format!("clusterctl migrate {id} --to node2");
+    let moving = cluster.begin(3, &leave)?;
+    cluster.sh(3, &format!("{started} && systemctl start --no-block systemd-suspend.service"))?;
+    let is_prepared = format!("test -e {PREPARED}");
+    eventually("node3 to be prepared", SOON * 3, || Ok(cluster.sh(3, &is_prepared).ok()))?;
+    cluster.instance().link_clear()?;
+    let _either_way = moving.finish()?;
+    cluster.sees_on(3, &id, 3)?;
+    cluster.fails(3, &leave, 1, "(aborted)")?;
+
+    cluster.sh(3, &format!("rm -r {PREPARED} {DROP_IN} && systemctl daemon-reload"))?;
+    eventually("node3 to lift its cordon", SOON, || {
+        Ok((count(cluster, 3, "node-uncordoned")? > reopened).then_some(()))
+    })?;
+    cluster.migrate(&id, 2)?;
+    kill_job(cluster, job)
 }
 
 /// Gives node2 and node3 these addresses, of which neither can tell the other.

@@ -150,13 +150,15 @@ fn prepare(jobs: &Arc<Jobs>, connection: &Connection, end: Instant) -> Result<()
     for obstacle in gather(jobs, |_| true, end) {
         say(obstacle);
     }
+    // Even without guests: a process of this home that left now would be killed.
+    shutdown::announce_end(jobs.node.device.as_deref());
+    // The gathering may have spent all the time on a move that has just been cancelled.
+    let end = end.max(Instant::now() + END_TIME);
     let far = jobs.node.device.as_ref().map_or(0, |device| monitor::bring_home(device, end));
     if far != 0 {
         say(format!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256)));
     }
     let stored = evacuate::wait_for_stored(cluster, connection, end);
-    // Even without guests: a process of this home that left now would be killed.
-    shutdown::announce_end(jobs.node.device.as_deref());
     shutdown::lose_guests(jobs, say);
     moved.and(stored)
 }
