@@ -62,7 +62,7 @@ fn hex(text: &str) -> Vec<u8> {
 
 #[test]
 fn golden_payloads() {
-    let cases: [(&[u8], &str); 9] = [
+    let cases: [(&[u8], &str); 10] = [
         (
             &prepare().encode(),
             "0201000000000000 03000000 11000100 0500000000000000 0a000000 04000000 3f 02
