@@ -161,7 +161,7 @@ impl Plan {
                 kept = None;
                 let spec = Spec { balance: group.scenarios[0].balance, ..group.spec };
                 let Some(mut cluster) = self.start(dir, spec, tally)? else { break };
-                let records = run_on(dir, &mut cluster, &mut group, tally);
+                let records = run_on(dir, &mut cluster, &mut group, self.clusters, tally);
                 let passed = records.iter().all(|record| record.failures.is_empty());
                 lock(tally).confirm(records)?;
                 if !passed {
@@ -219,7 +219,13 @@ fn numbered(dir: &Path, number: u8) -> PathBuf {
 
 /// Runs scenarios of the group until one fails or it is time to stop. If none has failed, it also
 /// checks that the cluster is clean.
-fn run_on(dir: &Path, cluster: &mut Cluster, group: &mut Group, tally: &Shared) -> Vec<Record> {
+fn run_on(
+    dir: &Path,
+    cluster: &mut Cluster,
+    group: &mut Group,
+    clusters: u8,
+    tally: &Shared,
+) -> Vec<Record> {
     let Spec { seed, payload, .. } = group.spec;
     let mut records = Vec::new();
     let mut passes = |name, run: &dyn Fn(&mut Cluster) -> Result<()>| {
@@ -230,7 +236,8 @@ fn run_on(dir: &Path, cluster: &mut Cluster, group: &mut Group, tally: &Shared) 
         passed
     };
     while let Some(scenario) = group.scenarios.pop_front() {
-        if !passes(scenario.name, &|cluster| watched(dir, cluster, scenario)) {
+        let limit = time_limit(scenario.name, clusters);
+        if !passes(scenario.name, &|cluster| watched(dir, cluster, scenario, limit)) {
             return records;
         }
         if !lock(tally).may_continue() {
@@ -255,17 +262,21 @@ fn leave_running(mut cluster: Cluster, passed: bool) -> Result<()> {
     Ok(())
 }
 
+/// When a scenario counts as hung. Clusters that run side by side share the host's cores.
+fn time_limit(name: &str, clusters: u8) -> Duration {
+    let is_slow = image::kernel() == Kernel::Debug || SOAK.contains(&name) || soak::is_on();
+    let alone = if is_slow { SCENARIO_MAX_SLOW } else { SCENARIO_MAX };
+    alone * u32::from(clusters)
+}
+
 /// Runs a scenario, and powers the guests off if it hangs.
-fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario) -> Result<()> {
+fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, limit: Duration) -> Result<()> {
     (scenario.prepare)()?;
     // A scenario gets the same link faults whatever ran before it.
     let seed = cluster.seed();
     cluster.instance().reseed(seed)?;
     let (end, ended) = mpsc::channel::<()>();
     let dir = dir.to_owned();
-    let is_slow =
-        image::kernel() == Kernel::Debug || SOAK.contains(&scenario.name) || soak::is_on();
-    let limit = if is_slow { SCENARIO_MAX_SLOW } else { SCENARIO_MAX };
     let watchdog = thread::spawn(move || {
         let mut watch = Stopwatch::start();
         let mut late = false;
@@ -309,6 +320,12 @@ mod tests {
         let groups = std::iter::from_fn(|| plan.next_group());
         let groups = groups.map(|group| (group.spec.seed, group.scenarios.len()));
         assert_eq!(groups.collect::<Vec<_>>(), [(7, 2), (7, 1), (8, 2), (8, 1)]);
+    }
+
+    #[test]
+    fn a_scenario_gets_more_time_beside_another_cluster() {
+        assert_eq!(time_limit("upgrade-release", 2), 2 * time_limit("upgrade-release", 1));
+        assert_eq!(time_limit("soak", 1), SCENARIO_MAX_SLOW);
     }
 
     #[test]
