@@ -1,7 +1,7 @@
 //! A checkpointed job and a service on a mirror. Each appends numbers to a file, and prints a
 //! number once that is synced.
 
-use anyhow::{ensure, Context, Result};
+use anyhow::{bail, ensure, Context, Result};
 use serde_json::Value;
 
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
@@ -16,6 +16,20 @@ const PROGRAM: &str = r#"perl -MIO::Handle -e '$| = 1; $SIG{USR1} = sub { $done 
     until ($done) { $n++; syswrite $file, "$n\n" and $file->sync or die $!; print "$n\n";
         select undef, undef, undef, 0.5 }'"#;
 
+/// On a busy host, release 0.2.0 can lose a race in DRBD and create a mirror whose second copy
+/// never becomes current. Its users have to create such a mirror again.
+fn create_mirror(cluster: &Cluster) -> Result<()> {
+    for _ in 0..3 {
+        cluster.sh(1, "clusterctl volume create rows --mirror node1,node2 --size 64M")?;
+        if !cluster.sh(1, "cat /proc/drbd")?.contains("ds:UpToDate/Inconsistent") {
+            return Ok(());
+        }
+        cluster.sh(1, "clusterctl volume remove rows")?;
+        (1..=2).try_for_each(|node| cluster.sh(node, &format!("rm -f {IMAGE}")).map(drop))?;
+    }
+    bail!("the copy of the mirror on node2 has stayed inconsistent three times")
+}
+
 pub(crate) struct Writers {
     pub(crate) job: u32,
     pub(crate) service: u32,
@@ -25,7 +39,7 @@ impl Writers {
     /// Starts both on node1. The other copy of the mirror is on node2.
     pub(crate) fn start(cluster: &Cluster) -> Result<Self> {
         (1..=cluster.len()).try_for_each(|node| unpack_on(cluster, node, "drbd-utils"))?;
-        cluster.sh(1, "clusterctl volume create rows --mirror node1,node2 --size 64M")?;
+        create_mirror(cluster)?;
         let options = "--name rows --restart always --on node1 --volume rows --cwd /";
         let service = cluster.run_as_root(1, &format!("{options} -- {PROGRAM} /vol/rows/rows"))?;
         cluster.sh(1, &as_user(&format!("rm -rf {DIRECTORY} && mkdir {DIRECTORY}")))?;
