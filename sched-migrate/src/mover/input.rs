@@ -84,7 +84,7 @@ impl Mover {
         });
     }
 
-    /// One for an attempt that has just ended is normal, and is not counted as stale.
+    /// A report often arrives just after its attempt has ended, so it is not counted as stale.
     fn handle_progress(&mut self, from: Slot, Progress { attempt }: Progress) {
         if let Some(process) = self.sent_to(attempt, from) {
             self.with_source(process, Source::target_progressed);

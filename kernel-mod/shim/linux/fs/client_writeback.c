@@ -320,7 +320,7 @@ int kpi_fs_write_back_step(struct kpi_file *f, u64 *pass)
 	before = READ_ONCE(hi->progress_at);
 	while (!wait_var_event_timeout(&hi->passes_done,
 				       smp_load_acquire(&hi->passes_done) >= *pass, HZ / 10)) {
-		/* That one knows how long a killed caller has to wait. */
+		/* kpi_fs_write_back() decides how long a killed caller waits. */
 		if (fatal_signal_pending(current))
 			return kpi_fs_write_back(f);
 		if (READ_ONCE(hi->progress_at) != before)

@@ -158,7 +158,7 @@ fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
             returns.forget(reason.key());
             outgoing.wait_finished(WAIT * net::timescale());
             if outgoing.is_over() {
-                // It may still be in the table.
+                // The finished move may still be in the table, so a retry at once would spin.
                 returns.pause(pause);
             }
             return Ok(());

@@ -279,7 +279,7 @@ fn start(
     Ok(id)
 }
 
-/// Hands a request to the state machine. A node that is going down lets only guests go home.
+/// Hands a request to the state machine. A node that is going down accepts only moves home.
 fn submit(
     proc: &Runtime,
     request: Request,

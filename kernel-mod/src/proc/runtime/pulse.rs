@@ -8,7 +8,7 @@ use sched_migrate::Timing;
 use super::Input;
 use crate::net;
 
-/// Limits the rate of one migration's reports. It holds the time of the last, or of the start.
+/// Rate limit for a migration's progress reports: the time of the last one, or of the start.
 pub(crate) struct Pulse(AtomicU64);
 
 impl Pulse {
