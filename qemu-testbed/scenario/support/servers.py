@@ -23,6 +23,8 @@ import struct
 import subprocess
 import sys
 import threading
+import time
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
@@ -46,6 +48,15 @@ http {{
   server {{ listen 7802; root {DIR}; }}
 }}
 """
+
+# `caddy file-server` allows only 30 s between requests, and 10 s for reading one.
+CADDY = {
+    "admin": {"disabled": True, "config": {"persist": False}},
+    "apps": {"http": {"servers": {"static": {
+        "listen": [":7804"], "idle_timeout": "1h", "read_header_timeout": "1h",
+        "routes": [{"handle": [{"handler": "file_server"}]}],
+    }}}},
+}
 
 ASYNCIO = """
 import asyncio
@@ -201,7 +212,7 @@ SERVERS: dict[str, tuple[str, int, Callable[[Place], Request]]] = {
     "redis": ("redis-server --port 7801 --save '' --protected-mode no", 7801, redis),
     "nginx": (f"/usr/sbin/nginx -e stderr -p {DIR} -c nginx.conf", 7802, web),
     "asyncio": ("python3 server.py", 7803, web),
-    "caddy": ("caddy file-server --listen :7804", 7804, web),
+    "caddy": ("caddy run --config caddy.json", 7804, web),
     "node": ("node server.js", 7805, web),
     "sqlite": ("python3 wal.py", 7806, web),
     "postgres": (f"{POSTGRES}/postgres -D pg -p 7807 -h '*' -k {DIR} -c jit=off", 7807, postgres),
@@ -291,6 +302,7 @@ class Server:
         self.name, self.rounds = name, 0
         self.is_active = True
         self.stop, self.error = threading.Event(), Exception("no error")
+        self.requests: deque[str] = deque(maxlen=4)
         if on_start:
             on_start(self.job)
         self.start_client()
@@ -314,15 +326,23 @@ class Server:
                     assert ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0
             lasting = self.connect((self.host, self.port))
             while not self.stop.wait(self.pause_s):
-                # Caddy closes a connection that has been idle for 30 s.
-                if self.is_active or self.name == "caddy":
-                    lasting()
                 if not self.is_active:
                     continue
-                self.connect((self.host, self.port))()
+                self.timed("the lasting connection", lasting)
+                self.timed("a new connection", lambda: self.connect((self.host, self.port))())
                 self.rounds += 1
         except Exception as error:
+            error.add_note(f"The client failed at {time.monotonic():.1f} s. Its last requests:")
+            error.add_note("\n".join(self.requests) or "none")
             self.error = error
+
+    def timed(self, where: str, request: Request) -> None:
+        """Makes a request and records its times, by the clock of this node's journal."""
+        began = time.monotonic()
+        try:
+            request()
+        finally:
+            self.requests.append(f"at {began:.1f} s on {where}: {time.monotonic() - began:.1f} s")
 
     def set_active(self, is_active: bool) -> None:
         self.is_active, self.pause_s = is_active, 3
@@ -419,11 +439,13 @@ def killed(outcomes: list[str]) -> None:
     eventually("replies or an error",
                lambda: server.rounds >= wanted or not server.client.is_alive())
     outcome = "survives" if server.client.is_alive() else "restarts" if restarts else "ends"
-    assert outcome in outcomes, f"the server {outcome}: {server.error!r}"
+    if outcome not in outcomes:
+        raise AssertionError(f"the server {outcome}") from server.error
     if outcome != "survives":
         # A connect() gives up as soon as ARP does.
         is_unreachable = HAVE_ADDRESSES and getattr(server.error, "errno", 0) == errno.EHOSTUNREACH
-        assert isinstance(server.error, ConnectionError) or is_unreachable, repr(server.error)
+        if not (isinstance(server.error, ConnectionError) or is_unreachable):
+            raise AssertionError("the client has not seen its connection end") from server.error
     if outcome == "restarts":
         server.start_client()
         server.move("node3")
@@ -516,6 +538,7 @@ def main(mode: str, *names: str) -> None:
     sh(f"rm -rf {DIR} && install -d -o user -g user {DIR}")
     (DIR / "page").write_bytes(PAGE)
     (DIR / "nginx.conf").write_text(NGINX)
+    (DIR / "caddy.json").write_text(json.dumps(CADDY))
     (DIR / "server.py").write_text(ASYNCIO)
     (DIR / "server.js").write_text(NODE)
     (DIR / "wal.py").write_text(SQLITE)
