@@ -310,7 +310,8 @@ class Server:
     def start_client(self) -> None:
         probe = as_client(f"bash -c ': </dev/tcp/{self.host}/{self.port}' 2>&1; :")
         try:
-            eventually(f"{self.name} to listen", lambda: not sh(probe))
+            # The balancer moves a server that starts on a busy host, and each of its workers.
+            eventually(f"{self.name} to listen", lambda: not sh(probe), 3 * PATIENCE_S)
         except AssertionError:
             print(sh(probe), progress(self.job), file=sys.stderr)
             raise
