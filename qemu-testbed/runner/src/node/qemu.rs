@@ -261,11 +261,14 @@ fn cluster(cluster: &Cluster) -> String {
 }
 
 /// What the kernel is told of its clock.
+///
+/// Early in its boot, the kernel panics unless a few timer interrupts arrive in a short time, which
+/// an emulator on a busy host can miss. Under KVM, it skips that check by itself.
 fn clock() -> String {
     if has_kvm() {
         String::new()
     } else {
-        format!(" tsc_early_khz={}", tsc::khz())
+        format!(" no_timer_check tsc_early_khz={}", tsc::khz())
     }
 }
 
