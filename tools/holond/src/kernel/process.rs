@@ -8,6 +8,7 @@ use holon_api::id::SLOTS_MAX;
 use holon_api::ProcessId;
 use holon_uapi::admission as admission_uapi;
 use holon_uapi::proc as uapi;
+use nix::errno::Errno;
 use nix::unistd::{getgrouplist, Gid, Uid, User};
 use nix::Result;
 use sched_migrate::policy::learned::Thresholds;
@@ -307,6 +308,15 @@ impl Device {
                 return Ok(bytes);
             }
         }
+    }
+
+    /// Whether the module still has an image, even if the caller may not read it.
+    pub(crate) fn has_image(&self, image: u64) -> bool {
+        let mut byte = [0u8];
+        let data = address(byte.as_mut_ptr());
+        let mut record = uapi::ImageRead { image, offset: 0, data, bytes: 1 };
+        let read = ioctl_record(self.as_fd(), uapi::IMAGE_READ, &mut record);
+        matches!(read, Ok(_) | Err(Errno::EPERM))
     }
 
     /// Has the module open the files of the caller's manifest.

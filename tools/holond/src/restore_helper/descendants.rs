@@ -14,13 +14,6 @@ use nix::sys::signal::{kill, SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{waitid, waitpid, Id, WaitPidFlag, WaitStatus};
 use nix::unistd::{getpgrp, getsid, pipe, read, setpgid, setsid, write, ForkResult, Pid};
-use std::time::{Duration, Instant};
-
-/// How long a PID may still be that of a proxy or of an exiting task. Only its parent is notified
-/// when it becomes free, so the helper has to poll. A busy home needs seconds to run the proxy and
-/// then the init, and the source waits ten for the whole preparation.
-const FREED_TIME: Duration = Duration::from_secs(7);
-const FREED_LOOK: Duration = Duration::from_millis(2);
 
 /// Forks the helpers of all processes. Returns in each helper, with the index of its process.
 pub(super) fn fork_all(
@@ -81,7 +74,7 @@ pub(super) fn fork_all(
 /// Like [`fork_member`], for the first member of a group whose leader has exited. A temporary child
 /// with the leader's PID creates the group.
 fn fork_with_group(device: &Device, image: u64, subject: &Subject) -> nix::Result<bool> {
-    let ForkResult::Parent { child: leader } = fork(subject.group_pid.0)? else {
+    let ForkResult::Parent { child: leader } = fork(device, image, subject.group_pid.0)? else {
         std::process::exit(0)
     };
     setpgid(leader, leader)?;
@@ -101,7 +94,7 @@ fn fork_member(device: &Device, image: u64, subject: &Subject) -> nix::Result<bo
     // exits of a discarded tree from being reported outside it. The module later restores the
     // original value.
     prctl::set_child_subreaper(true)?;
-    if fork(subject.process.pid.0)?.is_parent() {
+    if fork(device, image, subject.process.pid.0)?.is_parent() {
         return Ok(false);
     }
     device.image_attach(image)?;
@@ -158,7 +151,7 @@ fn fork_orphan(device: &Device, image: u64, subject: &Subject) -> nix::Result<bo
     }
     let attached = || {
         let (heard, tell) = pipe()?;
-        if fork(subject.process.pid.0)?.is_child() {
+        if fork(device, image, subject.process.pid.0)?.is_child() {
             device.image_attach(image)?;
             return write(&tell, b".").map(|_| true);
         }
@@ -184,8 +177,14 @@ fn lead_group() -> nix::Result<()> {
 }
 
 /// Forks a child that exits as the zombie did.
-pub(super) fn make_zombie(device: &Device, image: u64, zombie: &Zombie) -> nix::Result<()> {
-    let ForkResult::Parent { child } = fork(zombie.pid.0)? else {
+pub(super) fn make_zombie(
+    device: &Device,
+    image: u64,
+    zombie: &Zombie,
+    is_whole_job: bool,
+) -> nix::Result<()> {
+    let is_awaited = || !is_whole_job && device.has_image(image);
+    let ForkResult::Parent { child } = super::pid::fork(zombie.pid.0, is_awaited)? else {
         zombie.leads_group.then(lead_group).transpose()?;
         // The module makes the task exit during this call.
         return device.image_attach(image).and(Err(Errno::EINVAL));
@@ -198,18 +197,6 @@ pub(super) fn make_zombie(device: &Device, image: u64, zombie: &Zombie) -> nix::
     }
 }
 
-pub(super) fn fork(pid: u32) -> nix::Result<ForkResult> {
-    let end = Instant::now() + FREED_TIME;
-    loop {
-        match sys::fork_with_pid(pid.cast_signed()) {
-            Err(Errno::EEXIST) if Instant::now() < end => {
-                std::thread::sleep(FREED_LOOK);
-                // A fork copies the address space before it fails, and would slow the proxy down.
-                while super::proxy::ask_to_yield(pid.cast_signed()) && Instant::now() < end {
-                    std::thread::sleep(FREED_LOOK);
-                }
-            }
-            forked => return forked,
-        }
-    }
+fn fork(device: &Device, image: u64, pid: u32) -> nix::Result<ForkResult> {
+    super::pid::fork(pid, || device.has_image(image))
 }

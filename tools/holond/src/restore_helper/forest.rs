@@ -7,7 +7,6 @@
 mod plan;
 
 use self::plan::Node;
-use super::descendants::fork;
 use super::terminal;
 use crate::host::sys;
 use ckpt::id::Pid;
@@ -137,4 +136,9 @@ impl Barrier {
         drop(self.writer);
         read(&self.reader, &mut [0]).map(drop)
     }
+}
+
+/// A whole job arrives in a PID namespace without proxies, so there is no task to wait for.
+fn fork(pid: u32) -> nix::Result<ForkResult> {
+    super::pid::fork(pid, || false)
 }

@@ -70,12 +70,13 @@ fn become_process(
     place: Place,
     has_copies: bool,
 ) -> Result<Infallible, Failure> {
-    let (image, members, own) = fork_and_attach(device, image, place)?;
+    let (image, members, own, is_whole_job) = fork_and_attach(device, image, place)?;
     let manifest = &members[own];
     raise(device, own_fd_min(manifest)).map_err(failed_at(Step::Files))?;
     context::begin(manifest, place).map_err(failed_at(Step::Creds))?;
     for zombie in manifest.memory().iter().flat_map(|memory| &memory.process_state.zombies) {
-        descendants::make_zombie(device, image.id, zombie).map_err(failed_at(Step::Fork))?;
+        descendants::make_zombie(device, image.id, zombie, is_whole_job)
+            .map_err(failed_at(Step::Fork))?;
     }
     descendants::drop_child_signal().map_err(failed_at(Step::Fork))?;
     rights::take_on(&manifest.creds, place).map_err(failed_at(Step::Creds))?;
@@ -96,12 +97,13 @@ fn become_process(
     }
 }
 
-/// Returns in the helper of each process, with all manifests and the index of its own.
+/// Returns in the helper of each process, with all manifests, the index of its own, and whether
+/// they make up a whole job.
 fn fork_and_attach(
     device: &Device,
     id: u64,
     place: Place,
-) -> Result<(Image, Vec<Manifest>, usize), Failure> {
+) -> Result<(Image, Vec<Manifest>, usize, bool), Failure> {
     let bad_manifest = failed_at(Step::Manifest);
     let decode = |bytes: nix::Result<Vec<u8>>| {
         let members = bytes.and_then(|it| ckpt::tree::decode(&it).map_err(|_| Errno::EBADMSG));
@@ -113,12 +115,12 @@ fn fork_and_attach(
             let image = device.image_attach(id).map_err(&bad_manifest)?;
             let members = decode(device.image_read(id))?;
             let own = descendants::fork_all(device, id, &members, place);
-            Ok((image, members, own.map_err(failed_at(Step::Fork))?))
+            Ok((image, members, own.map_err(failed_at(Step::Fork))?, false))
         }
         bytes => {
             let members = decode(bytes)?;
             let own = forest::fork_all(&members).map_err(failed_at(Step::Fork))?;
-            Ok((device.image_attach(id).map_err(&bad_manifest)?, members, own))
+            Ok((device.image_attach(id).map_err(&bad_manifest)?, members, own, true))
         }
     }
 }

@@ -2,6 +2,7 @@
 //! proxies, and is on the receiving side.
 
 use crate::host::sys;
+use nix::errno::Errno;
 use nix::sys::signalfd::siginfo;
 
 /// The signal that carries the request. Its default action is to ignore it.
@@ -14,7 +15,8 @@ const VALUE: usize = 0x686f_6c6f_6e21;
 /// a process on another node, so its holder is a proxy or is exiting anyway. Returns whether a
 /// task still has the PID.
 pub(super) fn ask_to_yield(pid: i32) -> bool {
-    sys::queue_signal(pid, SIGNAL, VALUE).is_ok()
+    // A new proxy is root until it has taken on its user.
+    matches!(sys::queue_signal(pid, SIGNAL, VALUE), Ok(()) | Err(Errno::EPERM))
 }
 
 /// Whether a proxy has received that request.
