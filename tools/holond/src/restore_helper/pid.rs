@@ -1,8 +1,8 @@
 //! Forks a child with a given PID, which may not be free yet.
 //!
 //! A proxy or a discarded helper keeps the PID until it has exited and the job's init has reaped
-//! it. That takes any time on a busy node. Only the module knows how long a move may take, so the
-//! helper waits for such a task until the module ends the attempt.
+//! it. On a busy node, that has no fixed bound. Only the module knows how long a move may take, so
+//! the helper waits for such a task until the module ends the attempt.
 
 use super::proxy;
 use crate::host::sys;
@@ -10,8 +10,8 @@ use nix::errno::Errno;
 use nix::unistd::ForkResult;
 use std::time::{Duration, Instant};
 
-/// How long a PID may stay in use if no task has it, but only a group or a session, or if no move
-/// waits for it. A restore may take longer, so the move fails with `EEXIST` and not a timeout.
+/// How long to wait if only a process group or a session has the PID, or if no move is waiting.
+/// This is below the time limit of a restore, so that the error is `EEXIST` and not a timeout.
 const FREED_TIME: Duration = Duration::from_secs(7);
 /// Only the parent of a task is notified when its PID becomes free, so the helper has to poll.
 const FREED_LOOK: Duration = Duration::from_millis(2);
@@ -27,7 +27,7 @@ pub(super) fn fork(pid: u32, is_awaited: impl Fn() -> bool) -> nix::Result<ForkR
     when_free(|| sys::fork_with_pid(pid), || proxy::ask_to_yield(pid), is_awaited, pause)
 }
 
-/// Repeats `fork` while it fails with `EEXIST`. `pause` sleeps, and returns the time.
+/// Repeats `fork` while it fails with `EEXIST`. `pause` sleeps, and returns the elapsed time.
 fn when_free<T>(
     fork: impl Fn() -> nix::Result<T>,
     ask_to_yield: impl Fn() -> bool,
