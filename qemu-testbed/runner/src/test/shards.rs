@@ -20,11 +20,11 @@ const PLANNED_S: u32 = 25 * 60;
 
 const HEADER: &str = "\
 # Seconds per scenario on two cores without KVM, from which `test --shard` forms its parts.
-# `test --save-durations` records them. A name that ends in * is an estimate for the scenarios
-# with that prefix that have not been measured.
+# `test --save-durations` records them. Most were measured beside a second cluster, as in
+# `test --all`, and are shorter on an idle host.
 ";
 
-/// Seconds by the name of a scenario, or by a prefix followed by `*`.
+/// Seconds by the name of a scenario.
 struct Durations(BTreeMap<String, u32>);
 
 fn path() -> PathBuf {
@@ -48,11 +48,9 @@ impl Durations {
         entries.collect::<Result<_>>().map(Self)
     }
 
-    /// The measured duration, or else the estimate with the longest prefix.
+    /// A scenario that has not been measured gets a shard of its own.
     fn of(&self, name: &str) -> u32 {
-        let estimate = |length| self.0.get(&format!("{}*", &name[..length]));
-        let known = self.0.get(name).or_else(|| (0..=name.len()).rev().find_map(estimate));
-        known.copied().unwrap_or(PLANNED_S)
+        self.0.get(name).copied().unwrap_or(PLANNED_S)
     }
 
     fn split<'a>(&self, names: &[&'a str]) -> Vec<Vec<&'a str>> {
@@ -105,9 +103,9 @@ mod tests {
     use crate::test::select::full_set;
 
     #[test]
-    fn a_measurement_wins_over_the_most_specific_estimate() {
-        let durations = Durations::parse("# comment\n* 1\na-* 2\na-b 3\n").expect("valid");
-        assert_eq!(["b", "a-bc", "a-b"].map(|name| durations.of(name)), [1, 2, 3]);
+    fn a_scenario_without_a_duration_gets_its_own_shard() {
+        let durations = Durations::parse("# comment\na 1\nb 2\nd 3\n").expect("valid");
+        assert_eq!(durations.split(&["a", "b", "c", "d"]), [&["a", "b"][..], &["c"], &["d"]]);
         assert!(Durations::parse("a-b soon").is_err());
     }
 
@@ -119,7 +117,17 @@ mod tests {
         for shard in shards {
             assert!(shard.iter().map(|name| durations.of(name)).sum::<u32>() <= PLANNED_S);
         }
-        for name in durations.0.keys().filter(|name| !name.ends_with('*')) {
+    }
+
+    /// Only a scenario that has passed gets a duration, so none is added without having run.
+    #[test]
+    fn the_full_set_and_the_durations_have_the_same_names() {
+        let (durations, names) = (Durations::load().expect("valid"), full_set());
+        for name in &names {
+            let is_measured = durations.0.contains_key(*name);
+            assert!(is_measured, "run `cargo testbed test {name} --save-durations`");
+        }
+        for name in durations.0.keys() {
             assert!(names.contains(&name.as_str()), "remove {name} from durations.txt");
         }
     }
