@@ -1,6 +1,7 @@
 //! Starts the daemon and connects its parts.
 
 pub(crate) mod dispatch;
+mod memory;
 pub(crate) mod pace;
 pub(crate) mod periodic;
 
@@ -36,7 +37,6 @@ use crate::transfer::Transfers;
 use crate::volume;
 use crate::wireguard::{self, Problem, Tunnel};
 use anyhow::{Context, Result};
-use nix::sys::mman::{mlockall, MlockAllFlags};
 use std::fs::{self, File, Permissions};
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
@@ -122,7 +122,7 @@ impl Daemon {
 /// Runs the daemon; returns only on an error.
 pub fn run() -> Result<()> {
     let config = config::await_file(Path::new(config::PATH))?;
-    stay_in_memory();
+    memory::lock();
 
     make_dirs()?;
     config::note_read();
@@ -209,18 +209,6 @@ fn make_dirs() -> Result<()> {
     }
     // Anyone who can connect to a job's init could make it run arbitrary commands.
     fs::set_permissions(INITS_DIR, Permissions::from_mode(0o700)).context(INITS_DIR)
-}
-
-/// Locks the daemon's pages in memory as they are touched, because it has most to do when the node
-/// is short of memory.
-fn stay_in_memory() {
-    let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT;
-    if let Err(errno) = mlockall(MlockAllFlags::from_bits_retain(flags)) {
-        log::warn!(
-            "cannot lock the daemon's memory: {}; it may stall under memory pressure",
-            errno.desc()
-        );
-    }
 }
 
 /// Loads and configures the module, and registers as its daemon.

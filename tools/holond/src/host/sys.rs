@@ -325,6 +325,12 @@ pub(crate) fn nice() -> nix::Result<i32> {
     }
 }
 
+/// Keeps the allocator from creating further heaps for new threads.
+pub(crate) fn use_one_heap() {
+    // SAFETY: takes numbers only, and changes the setting under the allocator's lock.
+    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+}
+
 /// Sets the caller's nice value.
 pub(crate) fn set_nice(value: i32) -> nix::Result<()> {
     // SAFETY: takes numbers only.
