@@ -325,10 +325,10 @@ pub(crate) fn nice() -> nix::Result<i32> {
     }
 }
 
-/// Keeps the allocator from creating further heaps for new threads.
-pub(crate) fn use_one_heap() {
+/// Changes a setting of glibc's allocator.
+pub(crate) fn tune_allocator(setting: i32, value: i32) {
     // SAFETY: takes numbers only, and changes the setting under the allocator's lock.
-    unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    unsafe { libc::mallopt(setting, value) };
 }
 
 /// Sets the caller's nice value.
