@@ -78,7 +78,7 @@ const FEATURES: &[(&str, &[&str])] = &[
     ("clusterctl join", &["join-grow"]),
     ("holond check", &["join-grow"]),
     ("adduser", &["trust-callers"]),
-    ("cannot move", &["refused-by-target"]),
+    ("cannot move", &["refused-namespaces", "refused-job-control"]),
     ("upgrade", &["upgrade-state"]),
 ];
 

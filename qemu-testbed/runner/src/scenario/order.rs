@@ -58,7 +58,7 @@ const ORDER: &[&[Scenario]] = &[
         quick("move-signals", moves::waits::signals),
         long("move-pipeline", moves::waits::pipeline),
         long("move-refused", moves::refused::run),
-        quick("refused-by-target", refused::by_target),
+        long("refused-by-target", refused::by_target),
         long("refused-by-state", refused::by_state),
         long("rights-kept", rights::kept),
         long("rights-from-home", rights::from_home),

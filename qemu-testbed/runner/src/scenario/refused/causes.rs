@@ -6,13 +6,13 @@ use crate::process::quote;
 use crate::support::builds::{all_on_node1, COMPILER, FILL_HOME, REPORT};
 use crate::support::cluster::{as_user, Cluster};
 use crate::support::resting::{python, Resting};
-use crate::support::scenario::{long, Scenario};
+use crate::support::scenario::{long, quick, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
     long("refused-causes", each),
     long("refused-privileged", privileged),
-    long("refused-namespaces", namespaces),
-    long("refused-job-control", job_control),
+    quick("refused-namespaces", namespaces),
+    quick("refused-job-control", job_control),
     long("refused-forked-size", forked_size),
 ];
 
