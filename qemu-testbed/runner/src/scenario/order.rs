@@ -66,6 +66,7 @@ const ORDER: &[&[Scenario]] = &[
     kill_mid_move::ALL,
     &[
         long("failed-return", failed_return::run),
+        long("failed-move-mapper", refused::while_mapping),
         long("vfork-refused", vfork_refused::run),
         quick("bad-input", bad_input::run),
         long("load-killed", load_killed::killed),

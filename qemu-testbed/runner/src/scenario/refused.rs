@@ -6,6 +6,7 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counters::{self, until_changed, OFFERED};
+use crate::support::scripts::play_with;
 
 /// Requests a move by ioctl, without the daemon's checks. The arguments are job, PID and slot.
 const ASK: &str = r#"
@@ -183,6 +184,33 @@ fn fails_after(cluster: &Cluster, id: &str, change: &str) -> Result<String> {
     cluster.sh(2, "systemctl kill --kill-whom=main -s CONT holond")?;
     changed?;
     eventually("the move to fail", SOON, || Ok(failures()?.into_iter().nth(before)))
+}
+
+/// A process maps a file while its move from node2 to node3 stalls, and until after that has
+/// failed. The target cannot prepare while its daemon is stopped, and refuses when its time is up.
+pub(crate) fn while_mapping(cluster: &mut Cluster) -> Result<()> {
+    const REQUEST: &str = "/var/tmp/failed-move-request";
+    const STAYED: &str = "moves/stayed";
+    put(cluster, 2, "ask.py", ASK)?;
+    play_with(cluster, "files/failed_move.py", REQUEST, |cluster| {
+        let id = cluster.sh(1, &format!("cat {REQUEST}"))?;
+        let ask = format!("python3 -S /root/ask.py {} 2", id.replace('.', " "));
+        let offered = until_changed(OFFERED, counters::read(cluster, 3, OFFERED)?);
+        let stayed = counters::read(cluster, 2, STAYED)?;
+        cluster.sh(3, "systemctl kill --kill-whom=main -s STOP holond")?;
+        let failed = cluster
+            .sh(2, &ask)
+            .and_then(|_| cluster.sh(3, &offered))
+            .and_then(|_| cluster.sh(1, &format!("rm {REQUEST}")))
+            .and_then(|_| {
+                eventually("the move to fail", SOON * 3, || {
+                    Ok((counters::read(cluster, 2, STAYED)? > stayed).then_some(()))
+                })
+            });
+        cluster.sh(3, "systemctl kill --kill-whom=main -s CONT holond")?;
+        failed
+    })?;
+    (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))
 }
 
 fn lost_directories(cluster: &Cluster) -> Result<()> {
