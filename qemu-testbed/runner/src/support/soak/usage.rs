@@ -15,7 +15,7 @@ const MIB: u64 = 1024;
 const GROWTH_MAX: [(&str, u64, u64); 6] = [
     ("descriptors", 10, 3),
     ("threads", 8, 3),
-    ("KiB of the daemon's memory", 48 * MIB, 12 * MIB),
+    ("KiB of the daemon's memory", 16 * MIB, 8 * MIB),
     ("KiB of kernel memory", 48 * MIB, 12 * MIB),
     ("references to the module", 0, 0),
     ("KiB in /var/lib/holon", 16 * MIB, 8 * MIB),
