@@ -84,9 +84,9 @@ while True:
         done.write(".")
 "#;
 
-/// Starts a move from node1 to node2 with [`ASK`].
-fn ask_for_move(cluster: &Cluster, id: &str) -> Result<()> {
-    cluster.sh(1, &format!("python3 -S /root/ask.py {} 1", id.replace('.', " "))).map(drop)
+/// Asks the module on the process's node to move it to the next node. Slots count from 0.
+fn ask_for_move(cluster: &Cluster, node: usize, id: &str) -> Result<()> {
+    cluster.sh(node, &format!("python3 -S /root/ask.py {} {node}", id.replace('.', " "))).map(drop)
 }
 
 fn put(cluster: &Cluster, node: usize, name: &str, text: &str) -> Result<()> {
@@ -126,7 +126,7 @@ fn refused_by_kernel(cluster: &Cluster, id: &str) -> Result<()> {
         format!("clusterctl events | grep -c 'migrate-failed *{id} .*(target-cordoned)'; true");
     let told = || -> Result<u64> { Ok(cluster.sh(1, &line)?.parse()?) };
     let told_before = told()?;
-    ask_for_move(cluster, id)?;
+    ask_for_move(cluster, 1, id)?;
     eventually("the target's kernel to refuse", SOON, || {
         Ok((counters::read(cluster, 2, "moves/refused_cordoned")? == before + 1).then_some(()))
     })?;
@@ -178,7 +178,7 @@ fn fails_after(cluster: &Cluster, id: &str, change: &str) -> Result<String> {
     let before = failures()?.len();
     let offered = until_changed(OFFERED, counters::read(cluster, 2, OFFERED)?);
     cluster.sh(2, "systemctl kill --kill-whom=main -s STOP holond")?;
-    let changed = ask_for_move(cluster, id)
+    let changed = ask_for_move(cluster, 1, id)
         .and_then(|()| cluster.sh(2, &offered))
         .and_then(|_| obey(cluster, change));
     cluster.sh(2, "systemctl kill --kill-whom=main -s CONT holond")?;
@@ -194,13 +194,11 @@ pub(crate) fn while_mapping(cluster: &mut Cluster) -> Result<()> {
     put(cluster, 2, "ask.py", ASK)?;
     play_with(cluster, "files/failed_move.py", REQUEST, |cluster| {
         let id = cluster.sh(1, &format!("cat {REQUEST}"))?;
-        let ask = format!("python3 -S /root/ask.py {} 2", id.replace('.', " "));
         let offered = until_changed(OFFERED, counters::read(cluster, 3, OFFERED)?);
         let stayed = counters::read(cluster, 2, STAYED)?;
         cluster.sh(3, "systemctl kill --kill-whom=main -s STOP holond")?;
-        let failed = cluster
-            .sh(2, &ask)
-            .and_then(|_| cluster.sh(3, &offered))
+        let failed = ask_for_move(cluster, 2, &id)
+            .and_then(|()| cluster.sh(3, &offered))
             .and_then(|_| cluster.sh(1, &format!("rm {REQUEST}")))
             .and_then(|_| {
                 eventually("the move to fail", SOON * 3, || {

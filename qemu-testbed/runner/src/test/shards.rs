@@ -119,7 +119,7 @@ mod tests {
         }
     }
 
-    /// Only a scenario that has passed gets a duration, so none is added without having run.
+    /// `--save-durations` records only passes, so this finds a new scenario that has never run.
     #[test]
     fn the_full_set_and_the_durations_have_the_same_names() {
         let (durations, names) = (Durations::load().expect("valid"), full_set());
