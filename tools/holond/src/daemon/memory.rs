@@ -4,7 +4,7 @@ use crate::host::sys;
 use nix::sys::mman::{mlockall, MlockAllFlags};
 
 /// A buffer of this size gets its own mapping, and the heap shrinks once this much is free at its
-/// end. The buffers of messages are smaller, so that a transfer does not fault each one in again.
+/// end. The buffers of a transfer are smaller, so that it does not fault each one in again.
 const RETURNED_LEN: i32 = 4 << 20;
 
 /// Locks the daemon's pages as they are touched. This has to precede the first thread.
