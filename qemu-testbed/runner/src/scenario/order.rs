@@ -13,6 +13,7 @@ use super::{
     tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state, vfork_refused, via,
     volume, wireguard,
 };
+use crate::support::module::build_selftest;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
 use crate::support::upgrades::build_other_release;
@@ -71,7 +72,7 @@ const ORDER: &[&[Scenario]] = &[
         quick("bad-input", bad_input::run),
         long("load-killed", load_killed::killed),
         quick("remote-files", remote_files::run),
-        long("far-memory", far_memory::run),
+        long("far-memory", far_memory::run).prepared_by(build_selftest),
         quick("hand-off-bad-link", hand_off::bad),
         long("hand-off-slow-link", hand_off::slow),
         long("hand-off-cut-link", hand_off::cut),
@@ -107,8 +108,8 @@ const ORDER: &[&[Scenario]] = &[
         long("memory-nowhere", memory::nowhere),
         long("memory-only-victim", memory::only_victim),
         long("memory-moved-off", memory::moved_off),
-        long("swap-memory", swap::memory::run),
-        long("memory-refused", memory::refused::objects),
+        long("swap-memory", swap::memory::run).prepared_by(build_selftest),
+        long("memory-refused", memory::refused::objects).prepared_by(build_selftest),
         long("swap-drained", swap::holders::drained),
         long("swap-two-copies", swap::holders::two_copies),
     ],

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::cluster::Cluster;
-use crate::ui;
+use crate::{build, ui};
 
 /// The path of the self-test module in a guest.
 pub(crate) const SELFTEST: &str = "/root/holon-selftest.ko";
@@ -20,6 +20,11 @@ pub(crate) const AWAIT_INITS: &str = "for try in $(seq 100); do \
 /// namespaces of a job, which end shortly after its init.
 pub(crate) const UNLOAD: &str = "{ for try in $(seq 20); do \
     [ $(</sys/module/holon/refcnt) = 0 ] && break; sleep 0.1; done; rmmod holon; }";
+
+/// Builds the self-test module. For `Scenario::prepared_by`.
+pub(crate) fn build_selftest() -> Result<()> {
+    build::selftest_module().map(drop)
+}
 
 /// Shows where a memory test program has spent its time.
 pub(crate) fn note_slow_cases(output: &str) {

@@ -78,14 +78,14 @@ fn groups(seed: u64) -> [Group; 5] {
 }
 
 impl Group {
-    /// Splits it into groups of about the length of a shard.
-    fn parts(mut self) -> Result<Vec<Self>> {
+    /// Splits it into groups that each take about as long as that many shards.
+    fn parts(mut self, shards: u32) -> Result<Vec<Self>> {
         let names = Vec::from_iter(self.scenarios.iter().map(|scenario| scenario.name));
         let part = |names: Vec<_>| Self {
             spec: self.spec,
             scenarios: self.scenarios.drain(..names.len()).collect(),
         };
-        Ok(shards::split(&names)?.into_iter().map(part).collect())
+        Ok(shards::split(&names, shards)?.into_iter().map(part).collect())
     }
 }
 
@@ -110,6 +110,9 @@ impl Plan {
     /// Plans one round per seed, without the scenarios that already have a result.
     pub(super) fn new(args: &cli::Test, names: &[&str], tally: &Tally) -> Result<Self> {
         let seeds = (0..args.repeat).map(|round| args.seed.wrapping_add(round.into()));
+        // Each part starts and checks a cluster, and unpacks its programs again. A run of many
+        // hours has enough parts for all clusters even if they are longer.
+        let shards_per_part = if args.all && args.budget.is_none() { 2 } else { 1 };
         let mut pending = VecDeque::new();
         for mut group in seeds.flat_map(groups) {
             let seed = Some(group.spec.seed);
@@ -119,7 +122,7 @@ impl Plan {
             // A pass is recorded only once its cluster has been found clean, so short groups bound
             // what an interruption loses. They also give each of several clusters its share.
             if args.resumes() || args.clusters() > 1 {
-                pending.extend(group.parts()?);
+                pending.extend(group.parts(shards_per_part)?);
             } else if !group.scenarios.is_empty() {
                 pending.push_back(group);
             }
@@ -228,16 +231,15 @@ fn run_on(
 ) -> Vec<Record> {
     let Spec { seed, payload, .. } = group.spec;
     let mut records = Vec::new();
-    let mut passes = |name, run: &dyn Fn(&mut Cluster) -> Result<()>| {
-        let started = Instant::now();
-        let result = run(cluster);
-        let passed = result.is_ok();
-        records.push(announce(name, Some(seed), started, result));
-        passed
-    };
     while let Some(scenario) = group.scenarios.pop_front() {
         let limit = time_limit(scenario.name, clusters);
-        if !passes(scenario.name, &|cluster| watched(dir, cluster, scenario, limit)) {
+        // What is built once is no part of the scenario's duration.
+        let prepared = (scenario.prepare)();
+        let started = Instant::now();
+        let result = prepared.and_then(|()| watched(dir, cluster, scenario, limit));
+        let passed = result.is_ok();
+        records.push(announce(scenario.name, Some(seed), started, result));
+        if !passed {
             return records;
         }
         if !lock(tally).may_continue() {
@@ -245,7 +247,9 @@ fn run_on(
         }
     }
     // Plain machines have no module left to unload.
-    passes(CLEAN, &if payload == Payload::Plain { checks::consoles } else { checks::clean });
+    let check = if payload == Payload::Plain { checks::consoles } else { checks::clean };
+    let started = Instant::now();
+    records.push(announce(CLEAN, Some(seed), started, check(cluster)));
     records
 }
 
@@ -271,7 +275,6 @@ fn time_limit(name: &str, clusters: u8) -> Duration {
 
 /// Runs a scenario, and powers the guests off if it hangs.
 fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, limit: Duration) -> Result<()> {
-    (scenario.prepare)()?;
     // A scenario gets the same link faults whatever ran before it.
     let seed = cluster.seed();
     cluster.instance().reseed(seed)?;
@@ -336,6 +339,7 @@ mod tests {
         assert!(parts.len() > 2 * groups(1).len());
         let planned = parts.iter().flat_map(|part| &part.scenarios).map(|one| one.name);
         assert_eq!(planned.collect::<Vec<_>>(), names);
+        assert!(parts.len() < lock(&plan("--all --budget 30", &names).groups).len());
         assert_eq!((both.clusters, plan("--all --keep", &names).clusters), (2, 1));
         assert_eq!(numbered(Path::new("target/testbed/"), 2), Path::new("target/testbed-2"));
     }

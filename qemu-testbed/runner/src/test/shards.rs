@@ -53,12 +53,12 @@ impl Durations {
         self.0.get(name).copied().unwrap_or(PLANNED_S)
     }
 
-    fn split<'a>(&self, names: &[&'a str]) -> Vec<Vec<&'a str>> {
+    fn split<'a>(&self, names: &[&'a str], limit_s: u32) -> Vec<Vec<&'a str>> {
         let (mut shards, mut planned) = (Vec::<Vec<_>>::new(), 0);
         for &name in names {
             planned += self.of(name);
             match shards.last_mut() {
-                Some(last) if planned <= PLANNED_S => last.push(name),
+                Some(last) if planned <= limit_s => last.push(name),
                 _ => {
                     shards.push(vec![name]);
                     planned = self.of(name);
@@ -69,14 +69,14 @@ impl Durations {
     }
 }
 
-/// Splits `names` into runs that each take about as long as a shard.
-pub(super) fn split<'a>(names: &[&'a str]) -> Result<Vec<Vec<&'a str>>> {
-    Ok(Durations::load()?.split(names))
+/// Splits `names` into runs that each take about as long as that many shards.
+pub(super) fn split<'a>(names: &[&'a str], shards: u32) -> Result<Vec<Vec<&'a str>>> {
+    Ok(Durations::load()?.split(names, shards * PLANNED_S))
 }
 
 /// The scenarios of one shard, counted from 1.
 pub(super) fn shard<'a>(number: usize, names: &[&'a str]) -> Result<Vec<&'a str>> {
-    let shards = split(names)?;
+    let shards = split(names, 1)?;
     let count = shards.len();
     let shard = number.checked_sub(1).and_then(|index| shards.into_iter().nth(index));
     let shard = shard.with_context(|| format!("there is no shard {number}; use 1 to {count}"))?;
@@ -105,14 +105,15 @@ mod tests {
     #[test]
     fn a_scenario_without_a_duration_gets_its_own_shard() {
         let durations = Durations::parse("# comment\na 1\nb 2\nd 3\n").expect("valid");
-        assert_eq!(durations.split(&["a", "b", "c", "d"]), [&["a", "b"][..], &["c"], &["d"]]);
+        let shards = durations.split(&["a", "b", "c", "d"], PLANNED_S);
+        assert_eq!(shards, [&["a", "b"][..], &["c"], &["d"]]);
         assert!(Durations::parse("a-b soon").is_err());
     }
 
     #[test]
     fn the_shards_cover_the_full_set_once_and_fit_their_time() {
         let (durations, names) = (Durations::load().expect("valid"), full_set());
-        let shards = durations.split(&names);
+        let shards = durations.split(&names, PLANNED_S);
         assert_eq!(shards.concat(), names);
         for shard in shards {
             assert!(shard.iter().map(|name| durations.of(name)).sum::<u32>() <= PLANNED_S);

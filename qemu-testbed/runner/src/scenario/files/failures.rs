@@ -7,12 +7,12 @@ use crate::process::quote;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::counters;
 use crate::support::files::{end_visitor, visitor};
-use crate::support::module::{reload, SELFTEST};
+use crate::support::module::{build_selftest, reload, SELFTEST};
 use crate::support::scenario::{long, Scenario};
 use crate::switch::Faults;
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("files-attacker", attacker),
+    long("files-attacker", attacker).prepared_by(build_selftest),
     long("files-cut-off", cut_off),
     long("files-revoked", revoked),
     long("files-home-killed", home_killed),
