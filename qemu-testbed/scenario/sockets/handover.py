@@ -138,7 +138,12 @@ def exemption() -> None:
         actor.end()
 
 
-handover()
-# The debug kernels have no kprobes, and so exempt nothing.
-if not IS_DEBUG:
-    exemption()
+# The balancer could move a job while its Python starts, and a job that is away is not exempt.
+sh("clusterctl balance pause")
+try:
+    handover()
+    # The debug kernels have no kprobes, and so exempt nothing.
+    if not IS_DEBUG:
+        exemption()
+finally:
+    sh("clusterctl balance resume")
