@@ -1,5 +1,7 @@
 //! A job that pauses at known points, so that a scenario can move it there.
 
+use std::time::Duration;
+
 use anyhow::{ensure, Result};
 
 use super::cluster::{as_user, eventually, Cluster, SOON};
@@ -44,10 +46,15 @@ impl<'a> Resting<'a> {
     /// Runs `first` in the job's directory, and returns the job's output once a line of it starts
     /// with `word`. `first` is repeated only if it fails.
     pub(crate) fn says(&self, first: &str, word: &str) -> Result<String> {
+        self.says_within(first, word, SOON * 2)
+    }
+
+    /// Like [`Self::says`], for a job that has much to compute.
+    pub(crate) fn says_within(&self, first: &str, word: &str, limit: Duration) -> Result<String> {
         const FIRST_FAILED: i32 = 77;
         let wait = format!("timeout 10 tail -n +1 -f out | grep -q -e ^{word} -e ^failed");
         let (mut first, mut said) = (first, String::new());
-        let waited = eventually(word, SOON * 2, || {
+        let waited = eventually(word, limit, || {
             let prepare = format!("cd {} && {{ {first}; }} || exit {FIRST_FAILED}", self.folder);
             let output = self.cluster.capture(self.home, &format!("{prepare}; {wait}; cat out"))?;
             if output.status.code() == Some(FIRST_FAILED) {

@@ -4,7 +4,7 @@ use anyhow::{ensure, Context, Result};
 
 use crate::support::away::forced_returns;
 use crate::support::balancer::forget_failures;
-use crate::support::cluster::{Cluster, PROGRAMS};
+use crate::support::cluster::{Cluster, PROGRAMS, SOON};
 use crate::support::packages::unpack;
 use crate::support::resting::Resting;
 use crate::support::{counters, scripts};
@@ -65,7 +65,9 @@ fn spread(cluster: &Cluster, kinds: &[&str]) -> Result<()> {
              || echo failed"
         );
         let job = Resting::start(cluster, &script)?;
-        job.says(":", "ok").with_context(|| format!("{kind}:\n{}", diagnostics(cluster)))?;
+        // Beside a second cluster, the imports of joblib's workers alone take two minutes.
+        job.says_within(":", "ok", SOON * 6)
+            .with_context(|| format!("{kind}:\n{}", diagnostics(cluster)))?;
         let returns = forced_returns(cluster, job.job)?;
         ensure!(returns.is_empty(), "a process of {kind} needed its home: {returns:?}");
     }
