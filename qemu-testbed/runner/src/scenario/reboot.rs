@@ -35,7 +35,7 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     cluster.find(2, stubborn, "sleep")?;
     let local = cluster.run(2, &format!("-- {}", counting::idle_command(LOCAL)))?;
     cluster.find(2, local, "counter")?;
-    let again = format!("--restart exec -- {}", counting::idle_command(AGAIN));
+    let again = format!("--restart exec -- {}", counting::command(AGAIN));
     let again = cluster.run(2, &again)?;
     cluster.find(2, again, "counter")?;
 
@@ -137,7 +137,7 @@ pub(crate) fn out_of_time(cluster: &mut Cluster) -> Result<()> {
 
 /// A restartable job of node1 whose process is on node2 and has to stay there.
 fn fixed_guest(cluster: &Cluster) -> Result<u32> {
-    let job = cluster.run(1, &format!("--restart exec -- {}", counting::idle_command(FIXED)))?;
+    let job = cluster.run(1, &format!("--restart exec -- {}", counting::command(FIXED)))?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 2)?;
     cluster.sh(2, "chrt -f -p 1 $(pgrep -x counter)")?;
