@@ -110,8 +110,8 @@ impl Plan {
     /// Plans one round per seed, without the scenarios that already have a result.
     pub(super) fn new(args: &cli::Test, names: &[&str], tally: &Tally) -> Result<Self> {
         let seeds = (0..args.repeat).map(|round| args.seed.wrapping_add(round.into()));
-        // Each part starts and checks a cluster, and unpacks its programs again. A run of many
-        // hours has enough parts for all clusters even if they are longer.
+        // Each part boots a cluster and unpacks its programs again, so longer parts save time. Only
+        // a full run without a budget still has enough of them to keep all clusters busy.
         let shards_per_part = if args.all && args.budget.is_none() { 2 } else { 1 };
         let mut pending = VecDeque::new();
         for mut group in seeds.flat_map(groups) {
@@ -233,7 +233,7 @@ fn run_on(
     let mut records = Vec::new();
     while let Some(scenario) = group.scenarios.pop_front() {
         let limit = time_limit(scenario.name, clusters);
-        // What is built once is no part of the scenario's duration.
+        // The build of a scenario's inputs does not count towards its duration.
         let prepared = (scenario.prepare)();
         let started = Instant::now();
         let result = prepared.and_then(|()| watched(dir, cluster, scenario, limit));

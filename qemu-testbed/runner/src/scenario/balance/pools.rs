@@ -65,7 +65,7 @@ fn spread(cluster: &Cluster, kinds: &[&str]) -> Result<()> {
              || echo failed"
         );
         let job = Resting::start(cluster, &script)?;
-        // Beside a second cluster, the imports of joblib's workers alone take two minutes.
+        // Beside a second cluster, joblib's pool can take more than the usual two minutes.
         job.says_within(":", "ok", SOON * 6)
             .with_context(|| format!("{kind}:\n{}", diagnostics(cluster)))?;
         let returns = forced_returns(cluster, job.job)?;
