@@ -20,10 +20,26 @@ use super::{daemon, stats};
 const RECORDS_MAX: usize = 4096;
 /// The capacity in bytes: about 64 messages of the maximum size.
 const BYTES_MAX: usize = 4 << 20;
+/// The additional capacity for [`Delivery::Kept`], in events.
+const KEPT_MAX: usize = 4096;
+
+/// What happens to an event that the daemon cannot take now.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    /// It is dropped, and the daemon reads the current state instead.
+    Dropped,
+    /// It waits for the next daemon, because no state would reveal what has happened.
+    Kept,
+}
+
+struct Record {
+    bytes: Vec<u8>,
+    delivery: Delivery,
+}
 
 #[derive(Default)]
 struct Queue {
-    records: VecDeque<Vec<u8>>,
+    records: VecDeque<Record>,
     bytes: usize,
     lost: bool,
 }
@@ -59,15 +75,21 @@ fn record(kind: u16, flags: u16, slot: u32, payload: &[u8]) -> Result<Vec<u8>> {
 }
 
 impl Queue {
-    fn push(&mut self, kind: u16, slot: u32, payload: &[u8]) -> Result {
+    fn push(&mut self, kind: u16, slot: u32, payload: &[u8], delivery: Delivery) -> Result {
         let flags = if self.lost { event::FLAG_LOST } else { 0 };
         let bytes = record(kind, flags, slot, payload)?;
-        if self.records.len() >= RECORDS_MAX || self.bytes + bytes.len() > BYTES_MAX {
+        let is_full = match delivery {
+            Delivery::Dropped => {
+                self.records.len() >= RECORDS_MAX || self.bytes + bytes.len() > BYTES_MAX
+            }
+            Delivery::Kept => self.records.len() >= RECORDS_MAX + KEPT_MAX,
+        };
+        if is_full {
             return Err(Errno::ENOSPC);
         }
         self.records.try_reserve(1)?;
         self.bytes += bytes.len();
-        self.records.push_back(bytes);
+        self.records.push_back(Record { bytes, delivery });
         self.lost = false;
         Ok(())
     }
@@ -76,12 +98,20 @@ impl Queue {
 /// Queues an event if a daemon is attached. Needs process context, but never waits for the daemon.
 /// If there is no room, the event is counted as lost and the next one has `FLAG_LOST` set.
 pub(crate) fn emit(kind: u16, slot: u32, payload: &[u8]) {
-    let Some(events) = EVENTS.get() else { return };
-    if !daemon::is_attached() {
-        return;
+    if daemon::is_attached() {
+        enqueue(kind, slot, payload, Delivery::Dropped);
     }
+}
+
+/// Like [`emit`] for a small event, but it stays queued until some daemon has read it.
+pub(crate) fn emit_kept(kind: u16, slot: u32, payload: &[u8]) {
+    enqueue(kind, slot, payload, Delivery::Kept);
+}
+
+fn enqueue(kind: u16, slot: u32, payload: &[u8], delivery: Delivery) {
+    let Some(events) = EVENTS.get() else { return };
     let mut queue = events.queue.lock();
-    match queue.push(kind, slot, payload) {
+    match queue.push(kind, slot, payload, delivery) {
         Ok(()) => events.waiting.store(queue.records.len(), Ordering::Release),
         Err(_) => {
             queue.lost = true;
@@ -127,12 +157,14 @@ pub(crate) fn rate_limit_admits(key: u64) -> bool {
     LIMIT.admits((key >> 6) as u32)
 }
 
-/// Discards all queued events.
+/// Discards the queued events, except those that are kept for the next daemon.
 pub(crate) fn clear() {
     let Some(events) = EVENTS.get() else { return };
     let mut queue = events.queue.lock();
-    *queue = Queue::default();
-    events.waiting.store(0, Ordering::Release);
+    queue.records.retain(|record| record.delivery == Delivery::Kept);
+    queue.bytes = queue.records.iter().map(|record| record.bytes.len()).sum();
+    queue.lost = false;
+    events.waiting.store(queue.records.len(), Ordering::Release);
 }
 
 /// Waits for an event, and copies as many whole events as fit. Fails with `EMSGSIZE` if none fits.
@@ -155,42 +187,42 @@ pub(crate) fn read(to: UserSlice, blocking: Blocking) -> Result<usize> {
 /// buffer can block on an unresponsive file server or on another node.
 fn copy_out(events: &Events, to: UserSlice) -> Result<usize> {
     let mut copied = 0;
-    while let Some(bytes) = take_first(events, to.len() - copied, copied == 0)? {
-        if let Err(errno) = to.skip(copied).write(&bytes) {
-            requeue(events, bytes);
+    while let Some(record) = take_first(events, to.len() - copied, copied == 0)? {
+        if let Err(errno) = to.skip(copied).write(&record.bytes) {
+            requeue(events, record);
             return if copied == 0 { Err(errno) } else { Ok(copied) };
         }
-        copied += bytes.len();
+        copied += record.bytes.len();
     }
     Ok(copied)
 }
 
 /// Removes the first event if it has at most `room` bytes.
-fn take_first(events: &Events, room: usize, must_fit: bool) -> Result<Option<Vec<u8>>> {
+fn take_first(events: &Events, room: usize, must_fit: bool) -> Result<Option<Record>> {
     let mut queue = events.queue.lock();
     match queue.records.front() {
         None => return Ok(None),
-        Some(bytes) if bytes.len() > room => {
+        Some(record) if record.bytes.len() > room => {
             return if must_fit { Err(Errno::EMSGSIZE) } else { Ok(None) };
         }
         Some(_) => {}
     }
     let first = queue.records.pop_front();
-    queue.bytes -= first.as_ref().map_or(0, Vec::len);
+    queue.bytes -= first.as_ref().map_or(0, |record| record.bytes.len());
     events.waiting.store(queue.records.len(), Ordering::Release);
     Ok(first)
 }
 
 /// Requeues an event that could not be copied, even if the queue then exceeds its capacity.
-fn requeue(events: &Events, bytes: Vec<u8>) {
+fn requeue(events: &Events, record: Record) {
     let mut queue = events.queue.lock();
     if queue.records.try_reserve(1).is_err() {
         queue.lost = true;
         stats::EVENTS_LOST.add(1);
         return;
     }
-    queue.bytes += bytes.len();
-    queue.records.push_front(bytes);
+    queue.bytes += record.bytes.len();
+    queue.records.push_front(record);
     events.waiting.store(queue.records.len(), Ordering::Release);
 }
 

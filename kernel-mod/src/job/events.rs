@@ -5,7 +5,10 @@ use kapi::alloc::collected;
 use netproto::{GlobalPid, Slot};
 use zerocopy::IntoBytes;
 
-use crate::{base::events::emit, net};
+use crate::{
+    base::events::{emit, emit_kept},
+    net,
+};
 
 /// The kind of a process event.
 #[derive(Clone, Copy)]
@@ -61,6 +64,8 @@ pub(crate) fn process_with(
     detail: u64,
     text: &[u8],
 ) {
+    // A job whose loss went unreported would end with success.
+    let is_loss = matches!(what, ProcessEvent::NodeLost | ProcessEvent::OriginLost);
     let what = match what {
         ProcessEvent::Exited => uapi::PEV_EXITED,
         ProcessEvent::NodeLost => uapi::PEV_NODE_LOST,
@@ -84,6 +89,9 @@ pub(crate) fn process_with(
         slot: u32::from(slot.get()),
         detail,
     };
+    if is_loss {
+        return emit_kept(uapi::EV_PROCESS as u16, own_slot(), event.as_bytes());
+    }
     let whole = collected(event.as_bytes().iter().chain(text).map(|byte| Ok(*byte)));
     emit(uapi::EV_PROCESS as u16, own_slot(), whole.as_deref().unwrap_or(event.as_bytes()));
 }

@@ -46,8 +46,6 @@ use crate::{
 pub(super) const MIGRATE: u8 = 0x02;
 pub(super) const SURROGATE: u8 = 0x03;
 
-/// Wait status of a process that was killed.
-const SIGKILL: i32 = 9;
 /// The delay before retrying messages for which there was no queue space or memory.
 const RETRY_NS: u64 = 200_000_000;
 /// The most inputs that are handled before task exits and timeouts are checked.
@@ -180,8 +178,7 @@ fn handle(proc: &'static Runtime, assemblies: &mut Assemblies, input: Input) {
             });
         }
         Input::DiedBeforeRelease(process, origin, epoch) => {
-            let ended = ExitStatus::with_status(SIGKILL);
-            signals::report_exit(process, origin, epoch, &ended);
+            signals::report_exit(process, origin, epoch, &ExitStatus::KILLED);
             with_mover(proc, |mover, now| mover.ended(now, process));
         }
         Input::Adopted(process) => {

@@ -65,8 +65,6 @@ pub const KILL: u32 = iowr::<Kill>(0x5f);
 pub const PROXY_SAVED_GID: u32 = 0xffff_fffe;
 /// The file that a helper executes has these 8 bytes, then the image ID as a little-endian `u64`.
 pub const IMAGE_MAGIC: [u8; 8] = *b"HOLONIMG";
-/// Exit code of a surrogate whose body's node was lost.
-pub const EXIT_NODE_LOST: u32 = 245;
 /// Longest `PlaceSet` name list, in bytes.
 pub const PLACE_NAMES_BYTES_MAX: u32 = 4096;
 /// Slots of a cluster.
@@ -509,9 +507,10 @@ pub struct EvProcess {
 }
 /// A body ended; detail: wait status.
 pub const PEV_EXITED: u32 = 1;
-/// The body's node was lost: its surrogate ended with `EXIT_NODE_LOST`.
+/// The body's node was lost, and its program is not run again. This is queued before the surrogate
+/// dies of `SIGKILL`, and stays queued while no daemon is attached.
 pub const PEV_NODE_LOST: u32 = 2;
-/// The origin's node was lost: the body here was killed.
+/// The origin's node was lost: the body here is killed. It stays queued likewise.
 pub const PEV_ORIGIN_LOST: u32 = 3;
 /// An exec was placed on `slot`.
 pub const PEV_PLACED: u32 = 4;

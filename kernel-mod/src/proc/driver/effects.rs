@@ -34,7 +34,7 @@ use crate::{
         surrogate::{
             delegation,
             departures::{Departure, DEPARTURES},
-            record::{record, ExitStatus, Record, Role, RECORDS},
+            record::{record, Record, Role, RECORDS},
             signals,
         },
         types::outcome::{dump_failure, StepResult},
@@ -276,14 +276,14 @@ fn end(proc: &Runtime, process: GlobalPid, slot: Slot, epoch: Epoch) {
 
 fn kill(proc: &Runtime, process: GlobalPid, failure: Failure) {
     log::warn!("{process}: killed during a move: {failure}");
+    if let Some(body) = record(proc, process).filter(|_| failure == Failure::OriginDown) {
+        events::process(process, ProcessEvent::OriginLost, body.peer().0, 0);
+    }
     if let Some(outgoing) = outgoing(proc, process) {
         outgoing.command(Command::Kill);
         outgoing.task.kill();
     }
 }
-
-/// The wait status of a surrogate whose body's node was lost.
-const STATUS_NODE_LOST: i32 = (holon_uapi::proc::EXIT_NODE_LOST << 8) as i32;
 
 fn body_lost(proc: &'static Runtime, process: GlobalPid, slot: Slot, epoch: Epoch) {
     let Some(record) = record(proc, process) else {
@@ -291,16 +291,18 @@ fn body_lost(proc: &'static Runtime, process: GlobalPid, slot: Slot, epoch: Epoc
     };
     let saved_exec = {
         let mut state = record.state.lock();
-        state.epoch = epoch;
+        // The body had exited before its node failed, and only the surrogate has yet to follow.
+        if state.exit.is_some() {
+            return;
+        }
+        (state.epoch, state.failed_node) = (epoch, Some(slot));
         state.saved_exec.clone()
     };
     if saved_exec.is_some_and(|saved_exec| saved_exec.is_repeatable()) {
         retry::place(proc, process, epoch, slot);
-        return;
+    } else {
+        record.lose();
     }
-    events::process(process, ProcessEvent::NodeLost, slot, 0);
-    let ended = ExitStatus::with_status(STATUS_NODE_LOST);
-    record.update(|state| state.exit = Some(ended));
 }
 
 fn origin_lost(proc: &Runtime, process: GlobalPid) {

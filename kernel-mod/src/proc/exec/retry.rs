@@ -35,7 +35,7 @@ use crate::{
         },
         restore::incoming::{Incoming, IncomingParams, INCOMING},
         runtime::{with_mover, Runtime},
-        surrogate::record::{record, ExitStatus, Record, RECORDS},
+        surrogate::record::{record, Record, RECORDS},
         types::{
             ids::is_local,
             outcome::{dump_failure, DumpError},
@@ -53,7 +53,8 @@ pub(crate) fn place(proc: &'static Runtime, process: GlobalPid, epoch: Epoch, no
     // The record is created before any restart can be needed, so without one the process is gone.
     let Some(record) = record(proc, process) else { return };
     // Hold signals back until the program's new node is known.
-    record.update(|state| (state.slot, state.epoch) = (own, epoch));
+    record
+        .update(|state| (state.slot, state.epoch, state.failed_node) = (own, epoch, Some(not_at)));
     let is_learned =
         record.state.lock().saved_exec.as_ref().is_some_and(|saved_exec| saved_exec.is_learned);
     let target = if is_learned {
@@ -80,8 +81,7 @@ pub(crate) fn place(proc: &'static Runtime, process: GlobalPid, epoch: Epoch, no
     }
     if let Err(errno) = restart_locally(proc, &record, epoch) {
         log::error!("{process}: killed, cannot restart the placed program on this node: {errno}");
-        let ended = ExitStatus::with_status(9);
-        record.update(|state| state.exit = Some(ended));
+        record.lose();
     }
 }
 
@@ -215,6 +215,8 @@ pub(crate) fn local_restart_failed(incoming: &Incoming, failure: Failure) {
     }
     log::error!("{}: killed, cannot restart the placed program: {failure}", incoming.process);
     if let Some(record) = &incoming.record {
+        record.lose();
+        // The task is running the restore helper, which would not act on that.
         record.task.kill();
     }
 }

@@ -6,10 +6,7 @@
 
 use alloc::vec::Vec;
 
-use holon_uapi::{
-    load::{BarredSet, Hold, HoldSet, TargetsSet, HOLDS_MAX},
-    proc::EXIT_NODE_LOST,
-};
+use holon_uapi::load::{BarredSet, Hold, HoldSet, TargetsSet, HOLDS_MAX};
 use kapi::{
     alloc::collected,
     fd::file_ref::FileRef,
@@ -166,7 +163,7 @@ pub(crate) fn begin_listed(tables: &mut Tables, process: GlobalPid, pair: Pair) 
 #[inline(never)]
 pub(crate) fn exited(tables: &mut Tables, process: GlobalPid, ended: &ExitStatus) {
     // A run that a signal or the loss of its node has cut short says nothing about the program.
-    let is_complete = ended.status & 0x7f == 0 && ended.status >> 8 != EXIT_NODE_LOST as i32;
+    let is_complete = ended.status & 0x7f == 0;
     if let Some(usage) = ended.usage.as_ref().filter(|_| is_complete) {
         finish(tables, process, measured(usage));
     }

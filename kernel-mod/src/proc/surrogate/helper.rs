@@ -20,7 +20,7 @@ use sched_migrate::{Failure, Step};
 
 use super::{
     confine,
-    record::{ExitStatus, HelperState, Record, RECORDS},
+    record::{HelperState, Record, RECORDS},
     restore_attributes,
 };
 use crate::{
@@ -193,22 +193,18 @@ pub(super) fn helper_failed(record: &Record, attempt: AttemptId, errno: Errno) {
 pub(super) fn abort_restore(record: &Record, attempt: AttemptId, failure: Failure) {
     record.update(|state| state.helper = None);
     if is_local(attempt) {
-        exit_not_executable(record);
+        give_up_restart(record);
     } else if let Ok(proc) = runtime::get() {
         proc.push(runtime::Input::Target(attempt, Err(failure)));
     }
 }
 
-/// The wait status of a program that cannot be executed.
-const STATUS_NOT_RUN: i32 = 126 << 8;
-
 /// Ends a surrogate that could not execute the restore helper for a restart on this node.
 /// The driver drops the image when it handles the exit.
-fn exit_not_executable(record: &Record) {
+fn give_up_restart(record: &Record) {
     log::error!(
         "{}: cannot restart the placed program: no restore helper; is holond running?",
         record.process
     );
-    let ended = ExitStatus::with_status(STATUS_NOT_RUN);
-    record.update(|state| state.exit = Some(ended));
+    record.lose();
 }

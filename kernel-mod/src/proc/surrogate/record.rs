@@ -22,7 +22,11 @@ use sched_migrate::{guard::relatives::Membership, table::Table};
 
 use super::{delegation::Delegation, SavedAttributes};
 use crate::{
-    job::{self, Tables},
+    job::{
+        self,
+        events::{self, ProcessEvent},
+        Tables,
+    },
     net,
     proc::{
         runtime::{self, Runtime},
@@ -56,10 +60,8 @@ pub(crate) struct ExitStatus {
 }
 
 impl ExitStatus {
-    /// An exit of which only the wait status is known.
-    pub(crate) const fn with_status(status: i32) -> Self {
-        Self { status, usage: None }
-    }
+    /// A death by `SIGKILL`, of which nothing else is known.
+    pub(crate) const KILLED: Self = Self { status: 9, usage: None };
 }
 
 /// The state of a surrogate that runs the restore helper, because its process is returning.
@@ -117,6 +119,8 @@ pub(crate) struct State {
     pub(crate) stub: Option<Stub>,
     /// The saved exec of a placed program, from which it can be restarted.
     pub(crate) saved_exec: Option<Arc<SavedExec>>,
+    /// Surrogate: the node that has last failed to run the process, until that loss is reported.
+    pub(crate) failed_node: Option<Slot>,
 }
 
 impl State {
@@ -176,6 +180,7 @@ impl Record {
             helper: None,
             stub: None,
             saved_exec: None,
+            failed_node: None,
         };
         shared(Self {
             process,
@@ -209,6 +214,19 @@ impl Record {
         change(&mut self.state.lock());
         self.wake.wake_all();
         self.suspend_stop_for_work();
+    }
+
+    /// Ends a surrogate whose process was lost with [`State::failed_node`], and is not repeated.
+    ///
+    /// The parent sees `SIGKILL`, because programs like `make` clean up after a killed child, but
+    /// not after one that has exited. The event comes first, so that the daemon can tell this death
+    /// from a real kill as soon as it learns of it.
+    pub(crate) fn lose(&self) {
+        let failed_node = self.state.lock().failed_node.take();
+        if let Some(slot) = failed_node {
+            events::process(self.process, ProcessEvent::NodeLost, slot, 0);
+        }
+        self.update(|state| state.exit = Some(ExitStatus::KILLED));
     }
 
     /// Has a surrogate start a group or session, and waits until it has.
