@@ -3,14 +3,17 @@
 use std::fs;
 use std::time::Duration;
 
-use anyhow::{ensure, Result};
+use anyhow::{ensure, Context, Result};
 
 use crate::instance::control::Boot;
 use crate::instance::ready;
 use crate::place;
+use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, SOON};
+use crate::support::counters::{self, until_changed, STARTED};
 use crate::support::counting;
 use crate::support::homes::{field, Worker};
+use crate::switch::Faults;
 
 /// The time limit for a shutdown under emulation.
 const DOWN: Duration = Duration::from_secs(300);
@@ -18,6 +21,16 @@ const DOWN: Duration = Duration::from_secs(300);
 const DRAIN_S: u64 = 100;
 /// The kernel's last message before a reboot.
 const RESTARTS: &str = "reboot: Restarting system";
+const HALTED: &str = "reboot: System halted";
+/// What a shutdown says every 10 s while it waits beyond its deadline.
+const OVERTIME: &str = "memory is still being transferred";
+/// A program that leaves its memory alone until it gets SIGUSR1, and then checks it.
+const HOLDER: &str = "import signal
+memory = b'x' * (96 << 20)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+print('ready', flush=True)
+signal.sigwait([signal.SIGUSR1])
+assert memory.count(b'x') == len(memory)";
 const OUT: &str = "/home/user/reboot.out";
 const AGAIN: &str = "/home/user/again.out";
 const LOCAL: &str = "/home/user/local.out";
@@ -114,9 +127,69 @@ pub(crate) fn carried(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(2, &compare).map(drop)
 }
 
+/// A shutdown meets its own time limit, and then systemd's.
+pub(crate) fn out_of_time(cluster: &mut Cluster) -> Result<()> {
+    past_deadline(cluster)?;
+    killed_by_systemd(cluster)
+}
+
+/// Starts [`HOLDER`] on node1, and moves it with all its memory. Returns the job and the process.
+fn holder_on(cluster: &Cluster, node: usize) -> Result<(u32, String)> {
+    let job = cluster.run(1, &format!("--no-balance -- python3 -S -c {}", quote(HOLDER)))?;
+    let is_ready = format!("grep -q ready /var/log/holon/job-{job}.out");
+    eventually("the memory to be filled", SOON, || Ok(cluster.sh(1, &is_ready).ok()))?;
+    let id = cluster.find(1, job, "python3")?;
+    cluster.migrate(&id, node)?;
+    cluster.fetched(1, &id)?;
+    Ok((job, id))
+}
+
+/// At the deadline of node2's shutdown, one process has left but still fetches its memory, and the
+/// move of another has not committed. The node waits for that memory, and cancels that move.
+fn past_deadline(cluster: &mut Cluster) -> Result<()> {
+    /// These reminders outlast the time that the shutdown command allows a silent daemon.
+    const REMINDERS: usize = 6;
+    let ((left_job, left), (late_job, late)) = (holder_on(cluster, 2)?, holder_on(cluster, 3)?);
+    // At this rate, a holder's memory takes more than three minutes.
+    let slow = Faults { rate_mbit: 4, ..Faults::default() };
+    cluster.instance().link(3, 2, slow)?;
+    cluster.migrate(&late, 2)?;
+    // This move waits for the memory of the previous one.
+    let started = until_changed(STARTED, counters::read(cluster, 2, STARTED)?);
+    let moving = cluster.begin(1, &format!("clusterctl migrate {late} --to node1"))?;
+    cluster.sh(2, &started)?;
+    cluster.instance().link(2, 1, slow)?;
+    cluster.migrate(&left, 1)?;
+
+    let before = console(cluster)?.len();
+    let count = |cluster: &mut Cluster, text: &str| {
+        anyhow::Ok(String::from_utf8_lossy(&console(cluster)?[before..]).matches(text).count())
+    };
+    cluster
+        .sh(2, "sed -i 's/^shutdown_drain_s = .*/shutdown_drain_s = 1/' /etc/holon/nodes.toml")?;
+    // The connection may close before the status arrives.
+    cluster.capture(2, "systemctl halt")?;
+    eventually("node2 to wait, or to halt", DOWN, || {
+        Ok((count(cluster, OVERTIME)? >= REMINDERS || count(cluster, HALTED)? != 0).then_some(()))
+    })?;
+    cluster.instance().link_clear()?;
+    eventually("node2 to halt", DOWN, || Ok((count(cluster, HALTED)? != 0).then_some(())))?;
+    let reminders = count(cluster, OVERTIME)?;
+    cluster.kill(2)?;
+    cluster.start(2)?;
+
+    let moved = moving.finish()?;
+    let check = format!("clusterctl job kill {left_job} -s USR1; clusterctl job wait {left_job}");
+    cluster.sh(1, &check).context("the process that had left has lost memory")?;
+    ensure!(reminders >= REMINDERS, "the memory came too early, after {reminders} reminders");
+    let is_cancelled = String::from_utf8_lossy(&moved.stderr).contains("(aborted)");
+    ensure!(is_cancelled, "the move that had not committed gave {moved:?}");
+    cluster.ended(1, late_job, SOON)
+}
+
 /// systemd kills the shutdown command of node2 at its timeout. The guest that is left there counts
 /// as lost, and is restarted.
-pub(crate) fn out_of_time(cluster: &mut Cluster) -> Result<()> {
+fn killed_by_systemd(cluster: &mut Cluster) -> Result<()> {
     const DROP_IN: &str = "/run/systemd/system/holond-shutdown.service.d";
     const HANGS: &str = r"[Service]\nExecStop=\nExecStop=/bin/sleep 1000\nTimeoutStopSec=15\n";
     let job = cluster.run(1, "--restart exec -- sleep 1000")?;
