@@ -106,8 +106,8 @@ fn signal_command(jobs: &Jobs, session: &Session, signal: i32) {
 
 /// Signals the process group of the job's first process.
 pub(crate) fn signal_group(jobs: &Jobs, job: u32, signal: i32) {
-    match jobs.cluster.job(job).filter(|r| r.main_pid > 1) {
-        Some(record) => signal_group_of(jobs, job, record.main_pid, signal),
+    match jobs.cluster.job(job).filter(|r| r.main_pid() > 1) {
+        Some(record) => signal_group_of(jobs, job, record.main_pid(), signal),
         None => restart::signal_without_command(jobs, job, signal),
     }
 }

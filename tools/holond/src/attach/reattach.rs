@@ -6,6 +6,7 @@
 
 use super::requests::{Reattach, SignalMain};
 use super::{input, run};
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::host::caller::Caller;
 use crate::host::tasks;
@@ -109,7 +110,7 @@ pub(crate) fn serve(
         return Err(ApiError::new(Code::NotFound, format!("cannot attach to job {job}"), why)
             .fix(format!("see `clusterctl job show {job}`")));
     }
-    let is_ours = record.home == jobs.node.own() && !record.state.is_over();
+    let is_ours = record.home == jobs.node.own() && !record.state().is_over();
     let keeps = is_ours && record.restart == Restart::Exec && !attach.lost;
     let uid = record.account.uid;
     let keeps = keeps && jobs.restartables.admits(uid);
@@ -118,10 +119,10 @@ pub(crate) fn serve(
     }
     let streams = <[OwnedFd; 3]>::try_from(fds).ok().filter(|_| keeps);
     let kept = streams.map_or_else(Weak::new, |streams| jobs.restartables.keep(job, uid, streams));
-    let process = ProcessId { job, pid: record.main_pid };
+    let process = ProcessId { job, pid: record.main_pid() };
     let _ = connection.send(&Reply::Started { job, process, streamed: false });
     // The job may already have been restarted.
-    let lost = attach.lost.then(|| record.restarts.saturating_sub(1));
+    let lost = attach.lost.then(|| record.restarts().saturating_sub(1));
     follow(jobs, connection, job, lost, &kept);
     Ok(())
 }
@@ -133,7 +134,7 @@ fn after_move(jobs: &Jobs, connection: &Connection, job: u32) -> Option<JobRecor
     let mut is_announced = false;
     loop {
         let record = jobs.cluster.job(job)?;
-        if record.moving_to.is_none() || record.state.is_over() {
+        if record.moving_to.is_none() || record.state().is_over() {
             return Some(record);
         }
         if news.recv_timeout(LOOK_TIME).is_err() && !std::mem::replace(&mut is_announced, true) {
@@ -230,21 +231,21 @@ pub(crate) fn resume(
     // An exit from now on finds the new session.
     let record = record()?;
     if let Some(status) =
-        end_of(&record).or(record.status.filter(|_| record.state == JobState::Finishing))
+        end_of(&record).or(record.status().filter(|_| record.state() == JobState::Finishing))
     {
         // The job ended while no client was attached, but its last output can still be read.
         let (jobs, session) = (jobs.clone(), session.clone());
         tasks::spawn(move || session.finish(&jobs, status, None));
     }
-    Ok(Started { process: ProcessId { job, pid: record.main_pid }, session: session.id })
+    Ok(Started { process: ProcessId { job, pid: record.main_pid() }, session: session.id })
 }
 
 /// The exit status of a job's command, if it has ended and will not be restarted.
 fn end_of(record: &JobRecord) -> Option<i32> {
-    match record.state {
+    match record.state() {
         _ if record.is_unconfirmed() || record.is_delivering() => None,
         JobState::Starting | JobState::Running | JobState::Fenced => None,
-        JobState::Finishing | JobState::Ended => Some(record.status.unwrap_or(EXIT_NODE_LOST)),
+        JobState::Finishing | JobState::Ended => Some(record.status().unwrap_or(EXIT_NODE_LOST)),
         JobState::Lost => Some(EXIT_NODE_LOST),
     }
 }
@@ -269,11 +270,11 @@ fn standing(record: Option<&JobRecord>, is_up: impl Fn(u32) -> bool) -> Standing
     };
     let is_there = is_up(record.home);
     match end_of(record) {
-        Some(status) if record.state == JobState::Lost => {
+        Some(status) if record.state() == JobState::Lost => {
             Standing::Over(status, Some("its home failed".into()))
         }
         Some(status) => Standing::Over(status, None),
-        None if matches!(record.state, JobState::Running | JobState::Finishing) && is_there => {
+        None if matches!(record.state(), JobState::Running | JobState::Finishing) && is_there => {
             Standing::Runs(record.home)
         }
         None if record.restart == Restart::Never && !is_there => {
@@ -288,10 +289,10 @@ fn standing(record: Option<&JobRecord>, is_up: impl Fn(u32) -> bool) -> Standing
 fn run_again_at(record: &JobRecord, now: &Standing, lost: u32) -> Option<u32> {
     let is_run = match now {
         Standing::Runs(_) => true,
-        Standing::Over(..) => record.state != JobState::Lost,
+        Standing::Over(..) => record.state() != JobState::Lost,
         Standing::Lost => false,
     };
-    (is_run && record.restarts > lost).then_some(record.home)
+    (is_run && record.restarts() > lost).then_some(record.home)
 }
 
 /// Waits until a job ends, across restarts, and reports its status to the client. `kept` refers to
@@ -337,7 +338,7 @@ fn follow(
                 return;
             }
             Standing::Lost => {
-                lost = lost.or(record.map(|record| record.restarts));
+                lost = lost.or(record.map(|record| record.restarts()));
                 None
             }
         };
@@ -375,7 +376,10 @@ fn gave_up(why: impl std::fmt::Display) -> Reply {
 /// Adds what becomes of a job's copies to the news that its home has failed.
 fn with_kept_copy(jobs: &Jobs, why: String, job: Option<u32>) -> String {
     let record = job.and_then(|job| jobs.cluster.job(job)).filter(|it| !it.runs_again());
-    let lost = record.map(|it| JobRecord { state: JobState::Lost, ..it });
+    let lost = record.map(|mut it| {
+        it.note(Event::GivenUp);
+        it
+    });
     match lost.and_then(|it| it.results_note()) {
         Some(note) => format!("{why}; {note}"),
         None => why,
@@ -428,7 +432,11 @@ mod tests {
 
     #[test]
     fn a_lost_run_is_no_end_if_there_is_to_be_another() {
-        let at = |restart, state, status| JobRecord { restart, state, status, ..record(3, 1) };
+        let at = |restart, state, status| {
+            JobRecord { restart, ..record(3, 1) }
+                .in_state(state)
+                .forged(|life| life.status = status)
+        };
         let of = |record: &JobRecord, is_up| standing(Some(record), |_| is_up);
         let runs = at(Restart::Exec, JobState::Running, None);
         assert_eq!(of(&runs, true), Standing::Runs(1));
@@ -446,7 +454,7 @@ mod tests {
 
     #[test]
     fn only_a_later_run_is_told_as_one() {
-        let at = |restarts, state| JobRecord { restarts, state, ..record(3, 1) };
+        let at = |restarts, state| record(3, 1).in_run(restarts).in_state(state);
         let again = |record: &JobRecord, lost| {
             run_again_at(record, &standing(Some(record), |_| true), lost)
         };
@@ -476,12 +484,11 @@ mod tests {
     #[test]
     fn a_client_ends_as_the_next_run_does() {
         let jobs = crate::daemon::tests::daemon().jobs.clone();
-        let state = |restarts, state| JobRecord {
-            state,
-            restarts,
-            restart: Restart::Exec,
-            status: Some(7),
-            ..record(3, 0)
+        let state = |restarts, state| {
+            JobRecord { restart: Restart::Exec, ..record(3, 0) }
+                .in_state(state)
+                .in_run(restarts)
+                .forged(|life| life.status = Some(7))
         };
         jobs.cluster.state().jobs.merge(state(0, JobState::Fenced));
         let (connection, client) = connected();
@@ -492,7 +499,7 @@ mod tests {
         jobs.cluster.state().jobs.merge(state(1, JobState::Running));
         let Reply::Progress { line } = said(&client) else { panic!("not told") };
         assert_eq!(line, "restarted on node1; its output is in /var/log/holon/job-3.out there");
-        jobs.cluster.state().jobs.change(3, |r| r.state = JobState::Finishing);
+        jobs.cluster.state().jobs.change(3, |r| r.forge().state = JobState::Finishing);
         assert!(matches!(said(&client), Reply::Exited { status: 7, again: false, .. }));
         follower.join().expect("no panic");
     }
@@ -501,15 +508,14 @@ mod tests {
     fn who_does_not_wait_for_a_next_run_has_none() {
         let jobs = crate::daemon::tests::daemon().jobs.clone();
         let restart = Restart::Exec;
-        jobs.cluster.state().jobs.merge(JobRecord {
-            state: JobState::Fenced,
-            restart,
-            ..record(3, 0)
-        });
+        jobs.cluster
+            .state()
+            .jobs
+            .merge(JobRecord { restart, ..record(3, 0) }.in_state(JobState::Fenced));
         let (connection, client) = connected();
         client.send(&RunInput::Signal { signal: libc::SIGINT }).expect("sent");
         follow(&jobs, &connection, 3, Some(0), &Weak::new());
         assert!(matches!(said(&client), Reply::Exited { again: false, .. }));
-        assert_eq!(jobs.cluster.job(3).map(|record| record.state), Some(JobState::Ended));
+        assert_eq!(jobs.cluster.job(3).map(|record| record.state()), Some(JobState::Ended));
     }
 }

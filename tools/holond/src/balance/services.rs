@@ -45,7 +45,7 @@ fn weight(amount: Amount) -> Weight {
 }
 
 fn is_settled(record: &JobRecord) -> bool {
-    record.state == JobState::Running
+    record.state() == JobState::Running
         && record.moving_to.is_none()
         && record.service.as_ref().is_some_and(|it| !it.is_stopping)
 }
@@ -138,7 +138,7 @@ impl Services {
         let ours = self.jobs.cluster.state().jobs.alive_at(self.jobs.node.own());
         let sample = |record: &JobRecord| {
             let service = record.service.as_ref()?;
-            let instance = Instance { job: record.job, restarts: record.restarts };
+            let instance = Instance { job: record.job, restarts: record.restarts() };
             let rest = 1 + if record.has_just_moved() { KEPT } else { WINDOW };
             let mut it =
                 known.remove(&instance).unwrap_or(Watched { meter: Meter::default(), rest });

@@ -207,7 +207,7 @@ mod tests {
         let it = crate::daemon::tests::daemon().checkpoints.clone();
         let (mut returned, mut hosted) = (record(3, 0), record(4, 0));
         returned.checkpoints.lent = Some(Lent { run: 0, lender: "desk".into() });
-        returned.restarts = 1;
+        returned.forge().restarts = 1;
         hosted.account.is_tenant = true;
         for (job, why) in [(returned, "at a lender"), (hosted, "another cluster")] {
             let request = ExportJob {

@@ -84,7 +84,7 @@ pub(crate) fn as_run(
 ) -> Result<(), ApiError> {
     let mut saved = read_stored(it, reader, record)?;
     let had_exited =
-        record.checkpoints.exit.as_ref().is_some_and(|it| it.run + 1 == record.restarts);
+        record.checkpoints.exit.as_ref().is_some_and(|it| it.run + 1 == record.restarts());
     if record.checkpoints.tandem && !had_exited && saved.audience == Audience::Cluster {
         // Its peers have received nothing that it sent after this checkpoint.
         let command = saved.job.status.is_none().then_some(saved.job.main_pid);
@@ -154,7 +154,7 @@ pub(crate) fn device(it: &Checkpoints) -> Result<&Device> {
 /// The saved name, unless the original job or another one still has it.
 fn unused_name(it: &Checkpoints, saved: &Saved<'_>) -> Option<String> {
     let has_it = |other: &JobRecord| {
-        (!other.state.is_over() || other.live_service().is_some()) && other.name == saved.job.name
+        (!other.state().is_over() || other.live_service().is_some()) && other.name == saved.job.name
     };
     let is_used = it.cluster.state().jobs.all().any(has_it);
     saved.job.name.clone().filter(|_| !is_used)
@@ -185,7 +185,7 @@ fn run(
     };
     if let Err(error) = steps() {
         it.jobs.sessions.release_terminal(&it.jobs, job, None);
-        end::forget_logged(&it.jobs, job, record.restarts);
+        end::forget_logged(&it.jobs, job, record.restarts());
         let fix = format!("the kernel log of {} may have details", it.node.name());
         return Err(ApiError { code: Code::Failure, ..refused(error).fix(fix) });
     }
@@ -197,7 +197,7 @@ fn run(
 
 /// Whether the run has been neither killed nor fenced.
 fn is_starting(now: &JobRecord, run: &JobRecord) -> bool {
-    now.state == JobState::Starting && (now.home, now.restarts) == (run.home, run.restarts)
+    now.state() == JobState::Starting && (now.home, now.restarts()) == (run.home, run.restarts())
 }
 
 /// Makes the record describe the job as it is going to be.

@@ -14,6 +14,7 @@ use super::sections::{self, Clocks, Nfs, Processes};
 use super::Checkpoints;
 use crate::cluster::record::checkpoints::LogMark;
 use crate::cluster::record::fit::SavedCpu;
+use crate::cluster::record::life::{Event, CURRENT_RUN, KILLED};
 use crate::cluster::record::JobState;
 use crate::host::time::now_rfc3339;
 use crate::host::{clock, ipc, mounts, tasks};
@@ -313,11 +314,12 @@ impl Attempt<'_> {
     fn check_frozen(&self, root: ProcessId, frozen: &Frozen) -> Result<(), Blocked> {
         let Candidate { record, init, .. } = &self.job;
         let is_same = self.it.cluster.job(record.job).is_some_and(|now| {
-            (now.restarts, now.state, now.main_pid)
-                == (record.restarts, record.state, record.main_pid)
+            (now.restarts(), now.state(), now.main_pid())
+                == (record.restarts(), record.state(), record.main_pid())
         });
-        let has_command = record.state != JobState::Running
-            || root.pid == record.main_pid && inits::noted_exit(init.instance, root.pid).is_none();
+        let has_command = record.state() != JobState::Running
+            || root.pid == record.main_pid()
+                && inits::noted_exit(init.instance, root.pid).is_none();
         if !is_same || !has_command {
             return Err(changed());
         }
@@ -484,13 +486,13 @@ fn describe(it: &Checkpoints, job: &Candidate) -> sections::Job {
     });
     sections::Job {
         number: record.job,
+        main_pid: record.main_pid(),
+        status: record.status().filter(|_| record.state() != JobState::Running),
         name: record.name,
         command: record.command,
         uid: record.account.uid,
         gid: record.account.gid,
         user: record.account.name,
-        main_pid: record.main_pid,
-        status: record.status.filter(|_| record.state != JobState::Running),
         hostname: record.hostname.unwrap_or_else(|| it.node.name().into()),
         addresses: record.addresses,
         nfs: nfs.collect(),
@@ -501,11 +503,9 @@ fn describe(it: &Checkpoints, job: &Candidate) -> sections::Job {
 
 /// Kills the job while it is still frozen, so that its files stay as the checkpoint has them.
 fn stop(it: &Checkpoints, job: u32, saving: Saving) {
-    const KILLED: i32 = 128 + libc::SIGKILL;
     let why = Some("stopped after a checkpoint".to_owned());
-    it.cluster.change_job(job, |record| record.status = record.status.or(Some(KILLED)));
     ports::reset_when_killed(&it.transfers, job);
-    end::over(&it.jobs, job, JobState::Ended, why.clone());
+    end::handle(&it.jobs, (job, CURRENT_RUN), Event::Terminated { status: KILLED }, why.clone());
     drop(saving);
     if let Some(session) = it.jobs.sessions.of_job(job) {
         // Its client may be slow to read the remaining output.

@@ -6,11 +6,13 @@ pub(crate) mod cpu;
 pub(crate) mod ending;
 pub(crate) mod files;
 pub(crate) mod fit;
+pub(crate) mod life;
+
+pub(crate) use life::JobState;
 
 use crate::config::Config;
 use crate::host::users::Account;
 use checkpoints::{Checkpoints, Failing};
-use ending::Ending;
 use files::Location;
 use holon_api::request::{Limit, Resources, Restart, RunSpec};
 use holon_api::rows::JobRow;
@@ -18,43 +20,6 @@ use holon_api::ProcessId;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::path::PathBuf;
-
-/// The life cycle state of a job.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum JobState {
-    /// Its namespaces are being created.
-    Starting,
-    /// Its command runs.
-    Running,
-    /// Its command has exited, but other processes still run.
-    Finishing,
-    /// All of its processes have exited.
-    Ended,
-    /// It ended because a node failed.
-    Lost,
-    /// It is known not to run, and is waiting for a restart. Only with `--restart exec`.
-    Fenced,
-}
-
-impl JobState {
-    /// Whether the job has no processes any more.
-    pub(crate) fn is_over(self) -> bool {
-        matches!(self, Self::Ended | Self::Lost | Self::Fenced)
-    }
-
-    /// The name that `clusterctl job list` shows.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Starting => "starting",
-            Self::Running => "running",
-            Self::Finishing => "finishing",
-            Self::Ended => "ended",
-            Self::Lost => "lost",
-            Self::Fenced => "fenced",
-        }
-    }
-}
 
 /// A job. Its home changes the record and replicates it; after the home has failed, the node that
 /// takes the job over does.
@@ -73,24 +38,14 @@ pub(crate) struct JobRecord {
     pub(crate) balance: bool,
     /// Its command line, for display.
     pub(crate) command: String,
-    /// Its life cycle state.
-    pub(crate) state: JobState,
-    /// PID of its first process; 0 before it is there.
-    pub(crate) main_pid: u32,
+    /// Its state, its run and its outcome.
+    #[serde(flatten)]
+    pub(crate) life: life::Life,
     /// When it was started, RFC 3339.
     pub(crate) started: String,
-    /// When it ended or was given up, RFC 3339.
-    #[serde(default)]
-    pub(crate) ended: Option<String>,
     /// When this home took it over, by the home's clock.
     #[serde(default)]
     pub(crate) taken_over: Option<String>,
-    /// How often it has been restarted or its home has moved; this identifies the current run.
-    pub(crate) restarts: u32,
-    /// Grows with each change by the same home.
-    pub(crate) revision: u32,
-    /// Exit status of the first process, 128+n for a signal.
-    pub(crate) status: Option<i32>,
     /// What is needed to start it again; only with `restart: exec`.
     pub(crate) spec: Option<Box<RunSpec>>,
     /// The checkpoints that the cluster stores.
@@ -100,18 +55,12 @@ pub(crate) struct JobRecord {
     /// `checkpoints`, whose new fields an older node would drop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) failing: Option<Box<Failing>>,
-    /// Whether its end may be reported, and what has failed in its results.
-    #[serde(default, skip_serializing_if = "Ending::is_empty")]
-    pub(crate) ending: Ending,
     /// Whether its output goes to a log file on the home node.
     #[serde(default)]
     pub(crate) has_log: bool,
     /// Whether the start of that log was discarded.
     #[serde(default)]
     pub(crate) output_dropped: bool,
-    /// How many of its processes the OOM killer has killed, by slot; the latest report is last.
-    #[serde(default)]
-    pub(crate) oom_kills: Vec<(u32, u64)>,
     /// The name that its user has given it.
     #[serde(default)]
     pub(crate) name: Option<String>,
@@ -190,19 +139,14 @@ impl JobRecord {
         Account { login_uid: self.login_uid, ..self.account.clone() }
     }
 
-    /// Whether `pid` is the job's command, and its exit has not been handled yet.
-    pub(crate) fn awaits_exit(&self, pid: u32) -> bool {
-        self.state == JobState::Running && self.main_pid == pid
-    }
-
     /// Whether this record supersedes `other`. Different start times mean different jobs with a
     /// reused number. A later run wins over an earlier one. At equal revisions `Ended` wins,
     /// because a home that lost its last changes in a power failure reuses revisions. For the same
     /// reason, its report that it has stopped a run wins over its own record of that live run.
     pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
-        let order = |r: &Self| (r.restarts, r.revision, r.state == JobState::Ended);
+        let order = |r: &Self| (r.restarts(), r.revision(), r.state() == JobState::Ended);
         let has_stopped =
-            self.state == JobState::Fenced && !other.state.is_over() && self.home == other.home;
+            self.state() == JobState::Fenced && !other.state().is_over() && self.home == other.home;
         match self.started.cmp(&other.started) {
             Ordering::Equal if has_stopped => order(self) >= order(other),
             Ordering::Equal => order(self) > order(other),
@@ -210,17 +154,9 @@ impl JobRecord {
         }
     }
 
-    /// Whether the job is restarted if it is lost. It is not once its command has exited, nor while
-    /// its home moves from or to a node that would not fence it.
-    pub(crate) fn runs_again(&self) -> bool {
-        self.restart == Restart::Exec
-            && !self.has_exited_for_good()
-            && (self.moving_to.is_none() || self.both_fence)
-    }
-
     /// Whether its current run has gone to a lender, even if that loan is over.
     pub(crate) fn is_lent_run(&self) -> bool {
-        self.checkpoints.lent.as_ref().is_some_and(|it| it.run == self.restarts)
+        self.checkpoints.lent.as_ref().is_some_and(|it| it.run == self.restarts())
     }
 
     /// Takes the announcement of a move out of the record.
@@ -233,21 +169,12 @@ impl JobRecord {
 
     /// Whether its home keeps a terminal for it, which is closed when the command exits.
     pub(crate) fn has_open_terminal(&self) -> bool {
-        self.has_terminal && self.state == JobState::Running
+        self.has_terminal && self.state() == JobState::Running
     }
 
     /// Whether its current run began with a move of its home, as opposed to a start or a restart.
     pub(crate) fn has_just_moved(&self) -> bool {
-        self.moves != 0 && self.moved_in_run == self.restarts
-    }
-
-    /// The state that it enters when its run is lost.
-    pub(crate) fn when_lost(&self) -> JobState {
-        if self.runs_again() {
-            JobState::Fenced
-        } else {
-            JobState::Lost
-        }
+        self.moves != 0 && self.moved_in_run == self.restarts()
     }
 
     /// When the current home started or took over the job, by that home's clock.
@@ -264,17 +191,9 @@ impl JobRecord {
         self.spec.as_deref().map_or(0, all)
     }
 
-    /// Records the time if the job has just ended. Only the node that changes a record does this,
-    /// so that all nodes agree on which records are the oldest.
-    pub(crate) fn note_end(&mut self) {
-        if matches!(self.state, JobState::Ended | JobState::Lost) {
-            self.ended.get_or_insert_with(crate::host::time::now_rfc3339);
-        }
-    }
-
     /// Drops the command, environment and limits once the job can no longer be restarted.
     pub(crate) fn drop_unneeded(&mut self) {
-        if matches!(self.state, JobState::Ended | JobState::Lost) {
+        if matches!(self.state(), JobState::Ended | JobState::Lost) {
             self.spec = None;
             self.change_service(|it| (it.settings.health, it.history.fallback) = (None, None));
             // They bound the limits in a lender's checkpoint, from which a lost job can continue.
@@ -282,7 +201,7 @@ impl JobRecord {
                 self.limits = Vec::new();
             }
         }
-        let is_released = self.state == JobState::Ended && !self.keeps_checkpoint();
+        let is_released = self.state() == JobState::Ended && !self.keeps_checkpoint();
         if let Some(last) = self.checkpoints.last.as_mut().filter(|_| is_released) {
             last.holders.clear();
         }
@@ -291,13 +210,13 @@ impl JobRecord {
     /// The row for `clusterctl job list`.
     pub(crate) fn row(&self, config: &Config, processes: u32) -> JobRow {
         // The end of the first login says nothing about the others.
-        let (state, pid, status) = match self.state {
+        let (state, pid, status) = match self.state() {
             JobState::Finishing if self.is_login => (JobState::Running, 0, None),
             JobState::Finishing if self.is_unconfirmed() => {
-                (JobState::Running, self.main_pid, None)
+                (JobState::Running, self.main_pid(), None)
             }
-            _ if self.is_unconfirmed() => (JobState::Finishing, self.main_pid, None),
-            state => (state, self.main_pid, self.status),
+            _ if self.is_unconfirmed() => (JobState::Finishing, self.main_pid(), None),
+            state => (state, self.main_pid(), self.status()),
         };
         let is_at_rest = state == JobState::Fenced && self.is_stopped();
         let name = if is_at_rest { "stopped" } else { state.name() };
@@ -315,13 +234,13 @@ impl JobRecord {
             lender: self.lender().map(String::from),
             processes,
             main: (pid != 0).then_some(ProcessId { job: self.job, pid }),
-            restarts: self.restarts.saturating_sub(self.moves),
+            restarts: self.restarts().saturating_sub(self.moves),
             command: self.command.clone(),
             started: self.started.clone(),
             status,
             output: self.has_log.then(|| log_path(self.job).display().to_string()),
             output_dropped: self.output_dropped,
-            oom_kills: self.oom_kills.iter().map(|(_, count)| count).sum(),
+            oom_kills: self.oom_kills().iter().map(|(_, count)| count).sum(),
             name: self.name.clone(),
             resources: self.resources,
             portable: self.is_portable(),
@@ -339,10 +258,10 @@ impl JobRecord {
             moves: self.moves,
             displaced_from: self
                 .disk_node()
-                .filter(|_| !self.state.is_over())
+                .filter(|_| !self.state().is_over())
                 .map(|it| config.name(it)),
-            stays_away: self.is_away_on_request() && !self.state.is_over(),
-            moving_to: self.moving_to.filter(|_| !self.state.is_over()).map(|to| config.name(to)),
+            stays_away: self.is_away_on_request() && !self.state().is_over(),
+            moving_to: self.moving_to.filter(|_| !self.state().is_over()).map(|to| config.name(to)),
         }
     }
 }
@@ -369,19 +288,13 @@ pub(crate) mod tests {
             account: account("root").expect("everywhere"),
             restart: Restart::Never,
             command: "true".into(),
-            state: JobState::Running,
-            main_pid: 2,
+            life: Default::default(),
             started: String::new(),
-            ended: None,
             taken_over: None,
-            restarts: 0,
-            revision: 0,
-            status: None,
             spec: None,
             checkpoints: Checkpoints::default(),
             has_log: false,
             output_dropped: false,
-            oom_kills: Vec::new(),
             name: None,
             resources: Resources::default(),
             limits: Vec::new(),
@@ -404,9 +317,9 @@ pub(crate) mod tests {
             workspace: None,
             service: None,
             failing: None,
-            ending: Default::default(),
             unknown: Default::default(),
         }
+        .forged(|it| (it.state, it.main_pid) = (JobState::Running, 2))
     }
 
     #[test]
@@ -424,7 +337,7 @@ pub(crate) mod tests {
         job.checkpoints.may_leave = true;
         job.checkpoints.last.get_or_insert_default().holders.push(0);
         for (state, count) in [(JobState::Lost, 1), (JobState::Ended, 0)] {
-            job.state = state;
+            job.forge().state = state;
             job.drop_unneeded();
             assert_eq!(job.limits.len(), count);
         }
@@ -432,19 +345,11 @@ pub(crate) mod tests {
 
     #[test]
     fn a_home_can_report_a_stopped_run_with_a_revision_that_it_has_used_before() {
-        let of = |state, home| JobRecord { state, ..record(3, home) };
+        let of = |state, home| record(3, home).in_state(state);
         let (fenced, running) = (of(JobState::Fenced, 0), of(JobState::Running, 0));
         assert!(fenced.is_newer_than(&running) && !running.is_newer_than(&fenced));
         for other in [of(JobState::Running, 1), of(JobState::Lost, 0), fenced.clone()] {
             assert!(!fenced.is_newer_than(&other));
         }
-    }
-
-    #[test]
-    fn what_has_done_its_work_is_not_run_again() {
-        let of = |restart, state| JobRecord { restart, state, ..record(3, 0) }.when_lost();
-        assert_eq!(of(Restart::Exec, JobState::Running), JobState::Fenced);
-        assert_eq!(of(Restart::Exec, JobState::Finishing), JobState::Lost);
-        assert_eq!(of(Restart::Never, JobState::Running), JobState::Lost);
     }
 }

@@ -120,7 +120,9 @@ impl JobRecord {
 
     /// The service, unless it has ended.
     pub(crate) fn live_service(&self) -> Option<&Service> {
-        self.service.as_deref().filter(|_| !matches!(self.state, JobState::Ended | JobState::Lost))
+        self.service
+            .as_deref()
+            .filter(|_| !matches!(self.state(), JobState::Ended | JobState::Lost))
     }
 
     /// Whether it is a service that its user has stopped. It is fenced until it is started again.
@@ -168,7 +170,7 @@ pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
         if let Some(other) = waits_for(&state, record) {
             return Some(format!("job {job} waits for {other}; {}", other.fix()));
         }
-        let why = service.link_problem.as_ref().filter(|_| record.state == JobState::Running)?;
+        let why = service.link_problem.as_ref().filter(|_| record.state() == JobState::Running)?;
         Some(format!("job {job} cannot be reached at its address: {why}"))
     };
     state.jobs.all().filter_map(describe).collect()

@@ -6,6 +6,7 @@ use super::nodes::guests::Refusal;
 use super::nodes::load::NodeInfo;
 use super::nodes::machines::Machines;
 use super::nodes::vitals::Vitals;
+use super::record::life::Event;
 use super::record::JobRecord;
 use super::requests::UpdateJobs;
 use super::table::JobTable;
@@ -179,6 +180,24 @@ impl Cluster {
             self.broadcast(UpdateJobs { records: vec![record] });
         }
         is_news
+    }
+
+    /// Applies an event to a record that this node may change although it is not the home, and
+    /// publishes it. Returns false if the event is refused, or a newer record is known.
+    pub(crate) fn publish_event(self: &Arc<Self>, mut record: JobRecord, event: Event) -> bool {
+        record.note(event) && {
+            record.revise(crate::host::time::now_rfc3339);
+            self.publish(record)
+        }
+    }
+
+    /// Applies an event that has no effects to a run of this home, and replicates the record.
+    /// Returns `None` if the event is refused.
+    pub(crate) fn apply(self: &Arc<Self>, run: (u32, u32), event: Event) -> Option<JobRecord> {
+        let (record, effects) = self.state().jobs.apply(self.node.own(), run, event)?;
+        debug_assert!(effects.is_empty(), "nobody performs {effects:?}");
+        self.broadcast(UpdateJobs { records: vec![record.clone()] });
+        Some(record)
     }
 
     /// Changes a job of this home and replicates the record.

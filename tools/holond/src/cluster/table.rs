@@ -5,7 +5,9 @@ pub(crate) mod merge;
 pub(crate) mod store;
 
 use super::record::checkpoints::Stored;
+use super::record::life::{Effects, Event, CURRENT_RUN};
 use super::record::{JobRecord, JobState};
+use crate::host::time::now_rfc3339;
 use crossbeam_channel::{bounded, Receiver, Sender};
 use holon_api::arg;
 use holon_api::id::SLOTS_MAX;
@@ -108,12 +110,24 @@ impl JobTable {
     ) -> Option<JobRecord> {
         let record = self.records.get_mut(&job)?;
         change(record);
-        record.revision += 1;
-        record.note_end();
+        record.revise(now_rfc3339);
         record.drop_unneeded();
         let changed = record.clone();
         self.tell();
         Some(changed)
+    }
+
+    /// Passes an event of the run `run` to a job's state machine. Returns the record to replicate
+    /// and the effects, or `None` if the event is refused or `own` is no longer the job's home.
+    pub(crate) fn apply(
+        &mut self,
+        own: u32,
+        (job, run): (u32, u32),
+        event: Event,
+    ) -> Option<(JobRecord, Effects)> {
+        let record = self.records.get_mut(&job).filter(|record| record.home == own)?;
+        let effects = record.apply(run, event).ok()?;
+        Some((self.change(job, |_| ())?, effects))
     }
 
     /// Records a checkpoint that a stream has committed. The record keeps its revision, because a
@@ -138,15 +152,15 @@ impl JobTable {
     /// Handles the exit of a command on its home, and returns whether it was the job's first
     /// process. If its start has not been recorded yet, the exit is saved until then.
     pub(crate) fn command_ended(&mut self, own: u32, job: u32, pid: u32, status: i32) -> bool {
-        let ours = |r: &&JobRecord| r.home == own && !r.state.is_over();
+        let ours = |r: &&JobRecord| r.home == own && !r.state().is_over();
         let Some(record) = self.records.get(&job).filter(ours) else {
             return false;
         };
-        if record.state == JobState::Starting {
+        if record.state() == JobState::Starting {
             self.early_exits.insert((job, pid), status);
             return false;
         }
-        record.state == JobState::Running && record.main_pid == pid
+        record.state() == JobState::Running && record.main_pid() == pid
     }
 
     /// The PID of a command that has exited before its start was recorded.
@@ -159,43 +173,29 @@ impl JobTable {
         self.early_exits.retain(|(of, _), _| *of != job);
     }
 
-    /// Records that a job's command is about to be restarted, and has no PID yet. Returns `None` if
-    /// the exit of the `previous` command has already been handled, or if the home is moving.
-    pub(crate) fn command_starts(
-        &mut self,
-        own: u32,
-        job: u32,
-        previous: u32,
-    ) -> Option<JobRecord> {
-        let record = self.records.get(&job)?;
-        if !record.awaits_exit(previous) || record.moving_to.is_some() {
-            return None;
-        }
-        self.forget_exits(job);
-        self.change_own(own, job, |r| {
-            r.state = JobState::Starting;
-            r.main_pid = 0;
-        })
-    }
-
-    /// Like [`Self::command_starts`], but also for a run whose command has left other processes.
+    /// Records that a job's command is about to be replaced, and has no PID yet. Returns `None` if
+    /// the run of the `previous` command is ending or has been replaced, or if the home is moving.
     pub(crate) fn run_is_replaced(
         &mut self,
         own: u32,
         job: u32,
         previous: u32,
     ) -> Option<JobRecord> {
-        let record = self.records.get(&job)?;
-        if record.state != JobState::Finishing {
-            return self.command_starts(own, job, previous);
-        }
-        if !record.can_be_saved() || record.main_pid != previous || record.moving_to.is_some() {
-            return None;
-        }
+        let (record, _) =
+            self.apply(own, (job, CURRENT_RUN), Event::Replacing { pid: previous })?;
         self.forget_exits(job);
-        self.change_own(own, job, |r| {
-            (r.state, r.main_pid, r.status) = (JobState::Starting, 0, None);
-        })
+        Some(record)
+    }
+
+    /// Like [`Self::run_is_replaced`], but only if the exit of the command has not been handled.
+    pub(crate) fn command_starts(
+        &mut self,
+        own: u32,
+        job: u32,
+        previous: u32,
+    ) -> Option<JobRecord> {
+        self.get(job).filter(|record| record.awaits_exit(previous))?;
+        self.run_is_replaced(own, job, previous)
     }
 
     /// Records that a job's command has started. Returns the record, and the wait status if it has
@@ -208,14 +208,7 @@ impl JobTable {
     ) -> Option<(JobRecord, Option<i32>)> {
         let early = self.early_exits.remove(&(job, pid));
         self.forget_exits(job);
-        if self.records.get(&job)?.state.is_over() {
-            return None;
-        }
-        let record = self.change_own(own, job, |r| {
-            r.state = JobState::Running;
-            r.main_pid = pid;
-            r.status = None;
-        })?;
+        let (record, _) = self.apply(own, (job, CURRENT_RUN), Event::Started { pid })?;
         Some((record, early))
     }
 
@@ -256,7 +249,7 @@ impl JobTable {
 
     /// The jobs of a home that have not ended.
     pub(crate) fn alive_at(&self, home: u32) -> Vec<JobRecord> {
-        let alive = |r: &&JobRecord| r.home == home && !r.state.is_over();
+        let alive = |r: &&JobRecord| r.home == home && !r.state().is_over();
         self.records.values().filter(alive).cloned().collect()
     }
 
@@ -264,8 +257,8 @@ impl JobTable {
     /// forgotten.
     pub(crate) fn may_have_forgotten(&self, record: &JobRecord) -> bool {
         let is_later = |it: &&JobRecord| {
-            matches!(it.state, JobState::Ended | JobState::Lost)
-                && *it.ended.as_ref().unwrap_or(&it.started) >= record.started
+            matches!(it.state(), JobState::Ended | JobState::Lost)
+                && it.ended().unwrap_or(&it.started) >= record.started.as_str()
         };
         self.records.values().filter(is_later).count() >= ENDED_MAX
     }
@@ -274,7 +267,7 @@ impl JobTable {
         let mut ended: Vec<&JobRecord> =
             self.records.values().filter(|r| r.has_log == has_log && can_be_forgotten(r)).collect();
         let too_many = ended.len().saturating_sub(ENDED_MAX);
-        ended.sort_by_key(|r| (r.ended.as_ref().unwrap_or(&r.started), r.job));
+        ended.sort_by_key(|r| (r.ended().unwrap_or(&r.started), r.job));
         let oldest: Vec<u32> = ended[..too_many].iter().map(|r| r.job).collect();
         self.records.retain(|job, _| !oldest.contains(job));
     }
@@ -282,7 +275,7 @@ impl JobTable {
 
 /// Results and checkpoints can be found only through their record, which therefore has to stay.
 fn can_be_forgotten(record: &JobRecord) -> bool {
-    matches!(record.state, JobState::Ended | JobState::Lost)
+    matches!(record.state(), JobState::Ended | JobState::Lost)
         && !record.has_copies()
         && !record.can_be_revived()
         && !record.is_unconfirmed()
@@ -299,9 +292,9 @@ mod tests {
         let mut table = JobTable::default();
         let started = |job, year: &str| JobRecord { started: year.into(), ..record(job, 0) };
         table.merge(started(1, "2001"));
-        table.change(1, |record| record.state = JobState::Ended);
+        table.change(1, |record| record.forge().state = JobState::Ended);
         for job in 2..300 {
-            table.merge(JobRecord { state: JobState::Ended, ..started(job, "2002") });
+            table.merge(started(job, "2002").in_state(JobState::Ended));
         }
         assert!(table.get(1).is_some() && table.get(2).is_none());
     }
@@ -312,7 +305,7 @@ mod tests {
             let mut table = JobTable::default();
             for job in 1..600 {
                 let has_log = (job == 1) == first;
-                table.merge(JobRecord { state: JobState::Ended, has_log, ..record(job, 0) });
+                table.merge(JobRecord { has_log, ..record(job, 0) }.in_state(JobState::Ended));
             }
             assert!(table.get(1).is_some());
             assert_eq!(table.all().count(), ENDED_MAX + 1);
@@ -338,8 +331,10 @@ mod tests {
 
     #[test]
     fn a_number_that_came_round_is_another_job() {
-        let at =
-            |time: &str, revision| JobRecord { started: time.into(), revision, ..record(3, 0) };
+        let at = |time: &str, revision| {
+            JobRecord { started: time.into(), ..record(3, 0) }
+                .forged(|life| life.revision = revision)
+        };
         let mut table = JobTable::default();
         table.merge(at("2026-02-01T00:00:00.000Z", 0));
         assert!(!table.merge(at("2026-01-01T00:00:00.000Z", 7)), "from a node that was away");
@@ -369,13 +364,13 @@ mod tests {
     fn later_records_win() {
         let mut table = JobTable::default();
         table.merge(record(3, 0));
-        let changed = table.change(3, |r| r.state = JobState::Ended).expect("known");
+        let changed = table.change(3, |r| r.forge().state = JobState::Ended).expect("known");
         assert!(!table.merge(record(3, 0)), "an old one");
-        let other = table.change_own(1, 3, |r| r.state = JobState::Running);
-        assert!(other.is_none() && table.get(3).is_some_and(|r| r.state == JobState::Ended));
+        let other = table.change_own(1, 3, |r| r.forge().state = JobState::Running);
+        assert!(other.is_none() && table.get(3).is_some_and(|r| r.state() == JobState::Ended));
         assert!(!table.merge(changed), "the same again");
         let mut taken_over = record(3, 1);
-        taken_over.restarts = 1;
+        taken_over.forge().restarts = 1;
         assert!(table.merge(taken_over));
         assert_eq!(table.get(3).map(|r| r.home), Some(1));
     }
@@ -383,14 +378,14 @@ mod tests {
     #[test]
     fn an_end_is_told_once_however_fast() {
         let mut table = JobTable::default();
-        let starting = JobRecord { state: JobState::Starting, main_pid: 0, ..record(3, 0) };
+        let starting = record(3, 0).in_state(JobState::Starting).forged(|life| life.main_pid = 0);
         table.merge(starting);
         assert!(!table.command_ended(0, 3, 17, 256), "kept: nobody knows its PID yet");
         assert_eq!(table.early_exit(3), Some(17));
         assert!(!table.command_ended(0, 3, 18, 0), "another one of the job's");
         let (started, early) = table.command_started(0, 3, 17).expect("not over");
-        assert_eq!((started.main_pid, early), (17, Some(256)));
-        assert_eq!(started.state, JobState::Running);
+        assert_eq!((started.main_pid(), early), (17, Some(256)));
+        assert_eq!(started.state(), JobState::Running);
 
         assert!(!table.command_ended(0, 3, 18, 0), "not the first process");
         assert!(!table.command_ended(1, 3, 17, 0), "not ours");
@@ -398,16 +393,16 @@ mod tests {
 
         let again = table.command_starts(0, 3, 17).expect("not over");
         assert!(table.command_starts(0, 3, 17).is_none(), "one exit causes one restart");
-        assert_eq!((again.state, again.main_pid), (JobState::Starting, 0));
+        assert_eq!((again.state(), again.main_pid()), (JobState::Starting, 0));
         let (_, early) = table.command_started(0, 3, 17).expect("not over");
         assert_eq!(early, None, "the end of an earlier run is not this one's");
 
-        table.change(3, |r| r.state = JobState::Ended);
+        table.change(3, |r| r.forge().state = JobState::Ended);
         assert!(!table.command_ended(0, 3, 17, 0));
         assert!(
             table.command_started(0, 3, 19).is_none() && table.command_starts(0, 3, 17).is_none()
         );
-        assert_eq!(table.get(3).map(|r| r.state), Some(JobState::Ended), "stays over");
+        assert_eq!(table.get(3).map(|r| r.state()), Some(JobState::Ended), "stays over");
     }
 
     #[test]
@@ -420,9 +415,9 @@ mod tests {
         let mut table = JobTable::default();
         table.merge(JobRecord { spec: spec.clone(), restart: Restart::Exec, ..record(3, 0) });
         let has_spec = |table: &JobTable| table.get(3).is_some_and(|r| r.spec.is_some());
-        table.change(3, |r| r.state = JobState::Fenced);
+        table.change(3, |r| r.forge().state = JobState::Fenced);
         assert!(has_spec(&table));
-        table.change(3, |r| r.state = JobState::Ended);
+        table.change(3, |r| r.forge().state = JobState::Ended);
         assert!(!has_spec(&table));
     }
 
@@ -432,7 +427,7 @@ mod tests {
         table.merge(record(1, 0));
         for job in 2..1000 {
             let mut ended = record(job, 0);
-            ended.state = JobState::Ended;
+            ended.forge().state = JobState::Ended;
             table.merge(ended);
         }
         assert!(table.get(1).is_some());

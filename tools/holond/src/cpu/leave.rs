@@ -76,7 +76,7 @@ impl HomeMove {
 pub(super) fn unsettled_jobs(it: &Cpus) -> BTreeSet<u32> {
     let mut jobs: BTreeSet<u32> = it.leaving.0.lock().keys().copied().collect();
     let state = it.cluster.state();
-    let live = state.jobs.all().filter(|record| !record.state.is_over());
+    let live = state.jobs.all().filter(|record| !record.state().is_over());
     let waiting = live.filter(|record| record.cpu.waiting_on(it.node.own()).is_some());
     jobs.extend(waiting.map(|record| record.job));
     jobs
@@ -255,7 +255,7 @@ fn remember(it: &Cpus, record: &JobRecord, need: &Need) {
 
 /// Sends a note unless the job's record has all of it.
 fn tell_home(it: &Cpus, note: &NoteCpuNeeds) {
-    let Some(record) = it.cluster.job(note.job).filter(|it| !it.state.is_over()) else { return };
+    let Some(record) = it.cluster.job(note.job).filter(|it| !it.state().is_over()) else { return };
     let home = it.cluster.state().machines.features(record.home).unwrap_or_default();
     if note.applied(&record.cpu, it.node.own(), home) == record.cpu {
         return;

@@ -51,10 +51,11 @@ impl Pace {
         let known: Vec<_> =
             state.loads.iter().map(|(slot, info)| (*slot, info.refuses_guests)).collect();
         let is_stale = self.known != known;
-        let has_jobs = state.jobs.all().any(|it| it.home == jobs.node.own() && !it.state.is_over());
+        let has_jobs =
+            state.jobs.all().any(|it| it.home == jobs.node.own() && !it.state().is_over());
         let has_changed = self.generation != state.jobs.generation();
-        let in_transition = state.jobs.all().filter(|it| !it.state.is_over()).any(|it| {
-            it.state == JobState::Finishing || it.moving_to.is_some() || it.disk_node().is_some()
+        let in_transition = state.jobs.all().filter(|it| !it.state().is_over()).any(|it| {
+            it.state() == JobState::Finishing || it.moving_to.is_some() || it.disk_node().is_some()
         });
         let is_confirming = state.jobs.all().any(|it| it.is_unconfirmed());
         let changed_at =
@@ -100,7 +101,7 @@ mod tests {
     fn an_idle_node_skips_most_ticks() {
         let (jobs, mut pace) = settled();
         assert_eq!(minute(&jobs, &mut pace), (0, 4));
-        jobs.cluster.state().jobs.merge(JobRecord { state: JobState::Ended, ..record(3, 0) });
+        jobs.cluster.state().jobs.merge(record(3, 0).in_state(JobState::Ended));
         assert_eq!(
             minute(&jobs, &mut pace),
             (0, 5),
@@ -125,7 +126,7 @@ mod tests {
     fn only_jobs_in_transition_are_advanced_on_every_tick() {
         for (job, ticks) in [
             (record(3, 0), 7),
-            (JobRecord { state: JobState::Finishing, ..record(3, 0) }, 60),
+            (record(3, 0).in_state(JobState::Finishing), 60),
             (JobRecord { moving_to: Some(0), ..record(3, 1) }, 60),
             (JobRecord { files: Location::Displaced(1), ..record(3, 0) }, 60),
         ] {
@@ -141,7 +142,7 @@ mod tests {
         jobs.cluster.state().peer_down(2, false);
         assert!(pace.due(&jobs, 2).weights, "its weight is removed at once");
         assert!(!pace.due(&jobs, 3).weights);
-        jobs.cluster.state().jobs.merge(JobRecord { state: JobState::Fenced, ..record(3, 2) });
+        jobs.cluster.state().jobs.merge(record(3, 2).in_state(JobState::Fenced));
         assert_eq!(minute(&jobs, &mut pace).0, 60, "a job needs a new home");
     }
 }

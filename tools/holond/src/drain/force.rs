@@ -35,7 +35,7 @@ pub(super) fn end_all(
         let is_here = |record: &JobRecord| {
             let has_processes = jobs.inits.get(record.job).is_some_and(|init| !init.is_empty());
             // A job whose home is moving may already be running elsewhere.
-            !record.state.is_over()
+            !record.state().is_over()
                 && record.moving_to.is_none()
                 && (record.home == jobs.node.own() || has_processes)
         };

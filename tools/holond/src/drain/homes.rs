@@ -386,7 +386,7 @@ pub(super) fn wait_for_others(
     while Instant::now() < end {
         let ours = cluster.state().jobs.alive_at(cluster.node.own());
         let is_drained = cluster.state().cordons.is_drained(cluster.node.own());
-        let busy = ours.iter().find_map(|it| match it.state {
+        let busy = ours.iter().find_map(|it| match it.state() {
             _ if it.moving_to.is_some() => Some((it.job, "whose home is already moving")),
             // It either runs soon, or is handed back, because a drain ends its back-off.
             JobState::Starting if it.is_service() && is_drained => {

@@ -40,9 +40,9 @@ pub(super) fn wait(
 pub(super) fn outcomes(cluster: &Cluster, lent: &[JobRecord]) -> Vec<JobOutcome> {
     let of = |before: &JobRecord| {
         let now = cluster.job(before.job)?;
-        let fate = match now.state {
+        let fate = match now.state() {
             JobState::Finishing | JobState::Ended | JobState::Lost => return None,
-            JobState::Running if now.restarts == before.restarts => {
+            JobState::Running if now.restarts() == before.restarts() => {
                 JobFate::Stays { reason: "its lender has not returned it".into() }
             }
             JobState::Starting | JobState::Running | JobState::Fenced => JobFate::Restarted,
@@ -96,7 +96,7 @@ mod tests {
         let lent = leaving(cluster);
         assert!(matches!(outcomes(cluster, &lent)[0].fate, JobFate::Stays { .. }));
 
-        cluster.state().jobs.change(7, |it| it.state = JobState::Fenced);
+        cluster.state().jobs.change(7, |it| it.forge().state = JobState::Fenced);
         assert!(wait(cluster, end, &Impatient).is_ok());
         assert!(quorum::obstacle(cluster, &outcomes(cluster, &lent)).is_some());
     }

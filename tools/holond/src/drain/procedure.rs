@@ -104,7 +104,7 @@ pub(super) fn perform(
     results::hand_over(&drain)?;
     results::wait_for_replicas(&drain)?;
     // A job that could not move may have finished since.
-    let is_here = |job| cluster.job(job).is_some_and(|it| !it.state.is_over());
+    let is_here = |job| cluster.job(job).is_some_and(|it| !it.state().is_over());
     fates.retain(|job, outcome| !matches!(outcome.fate, JobFate::Stays { .. }) || is_here(*job));
     let fates: Vec<JobOutcome> = fates.into_values().collect();
     let notes = final_notes(&drain, &fates);

@@ -15,7 +15,7 @@ pub(super) fn obstacle(cluster: &Cluster, outcomes: &[JobOutcome]) -> Option<Str
         outcomes.iter().any(|it| it.job == job && leaves(&it.fate))
     };
     let state = cluster.state();
-    let needs_quorum = |it: &&JobRecord| match it.state {
+    let needs_quorum = |it: &&JobRecord| match it.state() {
         _ if it.restart != Restart::Exec || it.has_exited_for_good() => false,
         JobState::Starting | JobState::Running | JobState::Finishing => {
             state.up.contains(&it.home) || is_sent_away(it.job)

@@ -56,7 +56,7 @@ fn checkpoints(cluster: &Cluster, wanted: usize) -> Vec<JobRecord> {
         let others = holders.iter().filter(|slot| **slot != own && state.up.contains(*slot));
         holders.contains(&own) && others.count() < wanted
     };
-    let live = state.jobs.all().filter(|it| it.can_be_saved() || it.state == JobState::Fenced);
+    let live = state.jobs.all().filter(|it| it.can_be_saved() || it.state() == JobState::Fenced);
     live.filter(needs_us).cloned().collect()
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
     let (mut away, mut kept) = (Vec::new(), Vec::new());
     for record in cluster.state().jobs.all() {
         let job = record.job;
-        if !record.state.is_over() {
+        if !record.state().is_over() {
             away.extend(record.disk_node().map(|disk| (job, record.home, disk)));
         } else if record.has_conflict() {
             kept.push(format!(
@@ -107,7 +107,8 @@ fn start_returns(it: &Arc<HomeMoves>) {
     let due: HashMap<u32, u32> = {
         let state = it.cluster.state();
         let is_open = |slot: &u32| state.up.contains(slot) && !state.cordons.has(*slot);
-        let ours = state.jobs.all().filter(|job| job.home == it.node.own() && !job.state.is_over());
+        let ours =
+            state.jobs.all().filter(|job| job.home == it.node.own() && !job.state().is_over());
         ours.filter_map(|job| Some((job.job, job.disk_node().filter(is_open)?))).collect()
     };
     let mut returns = it.returns.attempts.lock();
@@ -212,7 +213,7 @@ fn for_each_store(state_dir: &Path, verb: &str, act: impl Fn(&Store) -> anyhow::
 fn sweep(it: &HomeMoves) {
     let (own, dir) = (it.node.own(), &it.node.state_dir);
     let is_here =
-        |job: &JobRecord| !job.state.is_over() && (job.home == own || job.moving_to == Some(own));
+        |job: &JobRecord| !job.state().is_over() && (job.home == own || job.moving_to == Some(own));
     let has_left = |job: &JobRecord| may_return(job, own);
     let remove_unless = |dir: &Path, is_needed_by: &dyn Fn(u32, &JobRecord) -> bool| {
         for (number, path) in numbered(dir) {
@@ -240,7 +241,7 @@ fn may_return(job: &JobRecord, own: u32) -> bool {
     // power failure here, the stored record of a job that has left may still say that it moves.
     let is_leaving = job.home == own && job.moving_to.is_some() && job.uses_home_disk();
     (job.disk_node() == Some(own) || is_leaving)
-        && (job.state != JobState::Ended || job.has_copies())
+        && (job.state() != JobState::Ended || job.has_copies())
 }
 
 /// An archive that has the only copy of some files is set aside for the administrator.
@@ -262,7 +263,8 @@ mod tests {
 
     #[test]
     fn the_files_of_a_job_that_counts_as_lost_are_kept() {
-        let job = |state| JobRecord { state, files: Location::Displaced(0), ..record(7, 1) };
+        let job =
+            |state| JobRecord { files: Location::Displaced(0), ..record(7, 1) }.in_state(state);
         assert!(may_return(&job(JobState::Lost), 0) && !may_return(&job(JobState::Ended), 0));
         assert!(!may_return(&job(JobState::Running), 2));
     }
@@ -274,7 +276,7 @@ mod tests {
         let copy = Carried { copy_on: Some(0), ..Carried::new(Path::new("/secret"), 1, true) };
         let kept = Carried { problem: Some("/secret/a has changed".into()), ..copy.clone() };
         for (job, carried) in [(5, copy), (6, kept)] {
-            let ended = JobRecord { state: JobState::Ended, ..record(job, 0) };
+            let ended = record(job, 0).in_state(JobState::Ended);
             daemon.cluster.state().jobs.merge(JobRecord { carried: vec![carried], ..ended });
         }
         for (job, failures) in [(7, REPORTED_FAILURE), (8, 1)] {
@@ -308,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_portable_job_that_was_lost_in_a_move_keeps_no_files() {
-        let job = JobRecord { state: JobState::Lost, moving_to: Some(0), ..record(7, 1) };
+        let job = JobRecord { moving_to: Some(0), ..record(7, 1) }.in_state(JobState::Lost);
         assert!(may_return(&job, 1));
         assert!(!may_return(&JobRecord { files: Location::Portable, ..job }, 1));
     }

@@ -7,6 +7,7 @@
 use super::requests::BecomeHome;
 use super::{handover, target, HomeMoves};
 use crate::cluster::nodes::vitals;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::cluster::table::{merge, store};
 use crate::host::tasks;
@@ -77,7 +78,7 @@ pub(crate) fn now(it: &HomeMoves, job: u32, freeze_us: u64) -> Settled {
             Settled::Stayed
         }
         // A handover removes the job from this node before the new home resumes it.
-        Some(Err(Errno::ENOENT)) if handover::applies_to(&record) => match record.state {
+        Some(Err(Errno::ENOENT)) if handover::applies_to(&record) => match record.state() {
             JobState::Running => hand_over(it, &record, to, freeze_us),
             JobState::Fenced => Settled::Fenced,
             _ => Settled::Stayed,
@@ -95,14 +96,14 @@ fn stay(it: &HomeMoves, record: &JobRecord) {
     let mut exit = None;
     it.cluster.change_job(job, |record| {
         record.cancel_move();
-        let init = init.filter(|_| record.state == JobState::Running);
-        exit = init.and_then(|init| inits::noted_exit(init.instance, record.main_pid));
+        let init = init.filter(|_| record.state() == JobState::Running);
+        exit = init.and_then(|init| inits::noted_exit(init.instance, record.main_pid()));
     });
     // The quorum may have been lost while the job was not restartable.
     failure::fence_own(&it.jobs);
     if let Some(status) = exit {
         // A restart of the command takes long, and the caller holds up other moves.
-        let (jobs, pid) = (it.jobs.clone(), record.main_pid);
+        let (jobs, pid) = (it.jobs.clone(), record.main_pid());
         tasks::spawn(move || end::main_ended(&jobs, job, pid, status));
     }
 }
@@ -131,7 +132,7 @@ fn hand_over(it: &HomeMoves, record: &JobRecord, to: u32, freeze_us: u64) -> Set
             merge::take(&it.cluster, vec![next]);
             store::write(&it.cluster);
             // Wait for this, so that a drain finds nothing left.
-            end::forget_logged(&it.jobs, job, record.restarts);
+            end::forget_logged(&it.jobs, job, record.restarts());
             let _ = std::fs::remove_file(log_path(job));
             it.node.note(EventRow {
                 kind: EventKind::JobMoved.into(),
@@ -145,9 +146,8 @@ fn hand_over(it: &HomeMoves, record: &JobRecord, to: u32, freeze_us: u64) -> Set
         }
         // If the new home is only cut off and has stored its record, that record wins later.
         Ok(None) | Err(CallError::Down) => {
-            it.cluster.change_job(job, |record| record.status = Some(EXIT_NODE_LOST));
             let why = Some(format!("its new home {name} failed"));
-            end::over(&it.jobs, job, record.when_lost(), why.clone());
+            end::handle(&it.jobs, (job, record.restarts()), Event::Vanished, why.clone());
             let again = record.runs_again();
             let last = SessionOutput::Exited { status: EXIT_NODE_LOST, note: why, again };
             it.jobs.sessions.release_terminal(&it.jobs, job, Some(last));

@@ -108,8 +108,8 @@ pub(crate) fn confirm(it: &HomeMoves, job: u32) -> Result<(), Blocked> {
     let Some(departure) = it.departed.lock().get(&job).copied() else { return Ok(()) };
     let settled = match it.cluster.job(job) {
         Some(record) if record.moves > departure.moves => Settled::Moved,
-        Some(record) if record.state == JobState::Lost => Settled::Lost,
-        Some(record) if record.state == JobState::Fenced => Settled::Fenced,
+        Some(record) if record.state() == JobState::Lost => Settled::Lost,
+        Some(record) if record.state() == JobState::Fenced => Settled::Fenced,
         _ => settle::now(it, job, 0),
     };
     it.departed.lock().remove(&job);
@@ -264,7 +264,8 @@ impl Attempt<'_> {
 
     fn record_move(&self) -> Result<JobRecord, Blocked> {
         let (cluster, before) = (&self.it.cluster, &self.job.record);
-        let is_same = |it: &JobRecord| (it.restarts, it.state) == (before.restarts, before.state);
+        let is_same =
+            |it: &JobRecord| (it.restarts(), it.state()) == (before.restarts(), before.state());
         let both_fence = before.runs_again()
             && (!before.survives_command() || periodic::all_know_survivors(&self.it.jobs));
         let mark = |record: &mut JobRecord| {
@@ -349,9 +350,9 @@ impl Attempt<'_> {
         software: &mut Provider<'_>,
     ) -> Result<(), Blocked> {
         // The new home expects the command that the record names, and nothing may be left behind.
-        let has_exited = inits::noted_exit(self.job.init.instance, record.main_pid).is_some();
+        let has_exited = inits::noted_exit(self.job.init.instance, record.main_pid()).is_some();
         let has_command =
-            record.state != JobState::Running || head.pid == record.main_pid && !has_exited;
+            record.state() != JobState::Running || head.pid == record.main_pid() && !has_exited;
         if self.root_process()? != head || !has_command {
             return Err(changed());
         }

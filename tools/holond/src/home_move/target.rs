@@ -4,6 +4,7 @@ use super::handover::target::Stage;
 use super::requests::OfferHome;
 use super::{handover, HomeMoves};
 use crate::cluster::record::files::Location;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{log_path, JobRecord};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::table::{merge, store};
@@ -85,7 +86,7 @@ pub(crate) fn prepare(
         let _deciding = it.transfers.deciding.lock();
         merge::take(&it.cluster, vec![record.clone()]);
         ensure!(expected(it, &record).is_some(), "it has a newer record of the job");
-        end::forget(&it.jobs, job, record.restarts + 1)?;
+        end::forget(&it.jobs, job, record.restarts() + 1)?;
     }
     // A restarted daemon would kill an init for which it has no record.
     store::commit(&it.cluster).context("cannot write the job table")?;
@@ -138,8 +139,8 @@ fn view(it: &HomeMoves, record: &JobRecord, nfs: Vec<NfsMount>) -> Result<View> 
 /// This node's record of the same run, if it says that the job is moving here.
 fn expected(it: &HomeMoves, record: &JobRecord) -> Option<JobRecord> {
     it.cluster.job(record.job).filter(|known| {
-        let is_same = (&known.started, known.restarts) == (&record.started, record.restarts);
-        is_same && known.moving_to == Some(it.node.own()) && !known.state.is_over()
+        let is_same = (&known.started, known.restarts()) == (&record.started, record.restarts());
+        is_same && known.moving_to == Some(it.node.own()) && !known.state().is_over()
     })
 }
 
@@ -154,7 +155,7 @@ pub(super) fn become_home(
     let stage = it.incoming.stages.lock().remove(&job);
     let runs = stage.is_some_and(|it| it.try_lock().is_some_and(|it| it.is_running()));
     if handover::applies_to(before) && !runs && expected(it, before).is_some() {
-        end::forget_logged(&it.jobs, job, before.restarts + 1);
+        end::forget_logged(&it.jobs, job, before.restarts() + 1);
     }
     let init = it.jobs.inits.get(job).filter(|init| awaits_arrival(init.instance, before));
     if expected(it, before).is_some() && init.is_some() {
@@ -163,9 +164,6 @@ pub(super) fn become_home(
         let hostname = before.hostname.clone().unwrap_or_else(|| it.node.config.name(before.home));
         let mut next = JobRecord {
             home: own,
-            restarts: before.restarts + 1,
-            moves: before.moves + 1,
-            moved_in_run: before.restarts + 1,
             moving_to: None,
             both_fence: false,
             files: before.files_at(own),
@@ -174,12 +172,14 @@ pub(super) fn become_home(
             taken_over: Some(now_rfc3339()),
             ..before.clone()
         };
+        next.note(Event::Moved);
         let survives = before.survives_command() && before.both_fence;
-        next.checkpoints.surviving_run = survives.then_some(next.restarts);
+        next.checkpoints.surviving_run = survives.then_some(next.restarts());
         moving::resume_originals(&it.files, &next);
         it.cluster.state().jobs.merge(next);
     }
-    let is_next = |it: &JobRecord| it.started == before.started && it.restarts > before.restarts;
+    let is_next =
+        |it: &JobRecord| it.started == before.started && it.restarts() > before.restarts();
     let Some(record) = it.cluster.job(job).filter(is_next) else { return Ok(None) };
     store::commit(&it.cluster)
         .map_err(|error| ApiError::new(Code::Failure, "cannot write the job table", error))?;
@@ -196,7 +196,7 @@ pub(super) fn become_home(
 pub(crate) fn remove_abandoned(it: &HomeMoves) {
     let _deciding = it.transfers.deciding.lock();
     let is_coming =
-        |record: &JobRecord| record.moving_to == Some(it.node.own()) && !record.state.is_over();
+        |record: &JobRecord| record.moving_to == Some(it.node.own()) && !record.state().is_over();
     for job in it.jobs.inits.jobs() {
         let Some((init, record)) = it.jobs.inits.get(job).zip(it.cluster.job(job)) else {
             continue;
@@ -231,7 +231,7 @@ fn remove_stale_logs(it: &HomeMoves) {
         }
         let is_elsewhere = |it: &&JobRecord| it.home != own && it.moving_to != Some(own);
         let has_one_log =
-            |it: &&JobRecord| (it.is_portable() || it.moves > 0) && it.restarts == it.moves;
+            |it: &&JobRecord| (it.is_portable() || it.moves > 0) && it.restarts() == it.moves;
         state.jobs.all().filter(is_elsewhere).filter(has_one_log).map(|it| it.job).collect()
     };
     stale.into_iter().for_each(|job| drop(std::fs::remove_file(log_path(job))));

@@ -70,7 +70,7 @@ fn is_allowed(ranges: &[IpNet], ip: IpAddr, uid: u32) -> bool {
 /// two jobs that start on one node at once see each other.
 pub(crate) fn check_unused(jobs: &Jobs, job: u32, addresses: &[IpNet]) -> Result<(), ApiError> {
     let state = jobs.cluster.state();
-    let is_live = |it: &JobRecord| !it.state.is_over() || it.state == JobState::Fenced;
+    let is_live = |it: &JobRecord| !it.state().is_over() || it.state() == JobState::Fenced;
     for other in state.jobs.all().filter(|it| it.job != job && is_live(it)) {
         let is_taken = |ip: &IpAddr| other.addresses.iter().any(|it| it.addr() == *ip);
         if let Some(ip) = addresses.iter().map(IpNet::addr).find(is_taken) {

@@ -23,7 +23,7 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
 
 /// Gives a job that has just been registered here the aliases that it has on its home.
 pub(super) fn copy_from_home(jobs: &Jobs, record: &JobRecord) -> Result<()> {
-    let may_have_some = record.is_portable() || record.restarts > 0;
+    let may_have_some = record.is_portable() || record.restarts() > 0;
     let Some(device) = jobs.node.device.as_ref().filter(|_| may_have_some) else { return Ok(()) };
     let aliases = match jobs.cluster.call(record.home, &GetAliases { job: record.job }, QUERY_TIME)
     {

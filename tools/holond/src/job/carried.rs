@@ -160,7 +160,7 @@ pub(crate) fn neighbour(jobs: &Jobs, job: u32, path: &Path) -> Option<u32> {
         is_nested && !it.is_partial && it.node == Some(jobs.node.own())
     };
     let state = jobs.cluster.state();
-    let is_active = |it: &&JobRecord| !matches!(it.state, JobState::Ended | JobState::Lost);
+    let is_active = |it: &&JobRecord| !matches!(it.state(), JobState::Ended | JobState::Lost);
     let mut others = state.jobs.all().filter(|it| it.job != job).filter(is_active);
     others.find(|it| it.carried.iter().any(overlaps)).map(|it| it.job)
 }

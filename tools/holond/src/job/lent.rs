@@ -67,7 +67,7 @@ pub(crate) fn can_be_recalled(cluster: &Cluster) -> bool {
 
 /// Whether a job has ended at its lender, and its results have yet to be written back.
 pub(super) fn has_results(record: &JobRecord) -> bool {
-    record.is_lent_run() && record.state == JobState::Finishing
+    record.is_lent_run() && record.state() == JobState::Finishing
 }
 
 /// Returns whether a finishing job may end. A lender's results count only once a majority knows of
@@ -76,9 +76,9 @@ pub(super) fn commit_results(jobs: &Jobs, job: u32) -> bool {
     let Some(record) = jobs.cluster.job(job) else { return false };
     if !has_results(&record) || record.committed_exit().is_some() {
         // A later run may have replaced the one that the caller has seen.
-        return record.state == JobState::Finishing;
+        return record.state() == JobState::Finishing;
     }
-    let exit = CommittedExit { run: record.restarts, time: now_rfc3339() };
+    let exit = CommittedExit { run: record.restarts(), time: now_rfc3339() };
     jobs.cluster.has_quorum()
         && takeover::is_accepted(&jobs.cluster, &record)
         && jobs.cluster.change_job(job, |it| it.checkpoints.exit = Some(exit)).is_some()
@@ -166,7 +166,7 @@ pub(crate) struct Absences(Mutex<HashMap<u32, Weak<Mutex<Absence>>>>);
 
 impl Absences {
     pub(crate) fn begin(&self, record: &JobRecord) -> Arc<Mutex<Absence>> {
-        let new = Arc::new(Mutex::new(Absence { run: record.restarts, ..Absence::default() }));
+        let new = Arc::new(Mutex::new(Absence { run: record.restarts(), ..Absence::default() }));
         let mut all = self.0.lock();
         all.retain(|_, it| it.strong_count() > 0);
         all.insert(record.job, Arc::downgrade(&new));
@@ -177,7 +177,10 @@ impl Absences {
 fn current(jobs: &Jobs, job: u32) -> Option<Arc<Mutex<Absence>>> {
     let absence = jobs.absences.0.lock().get(&job)?.upgrade()?;
     let run = absence.lock().run;
-    jobs.cluster.job(job).filter(|it| it.restarts == run && !it.state.is_over()).map(|_| absence)
+    jobs.cluster
+        .job(job)
+        .filter(|it| it.restarts() == run && !it.state().is_over())
+        .map(|_| absence)
 }
 
 /// Queues a signal for a job's lender, and returns whether it has one.

@@ -93,12 +93,12 @@ pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool, brief: bool) -> List<JobRow> {
     let mut list = List::new("JobList", Vec::new());
     list.missing = processes.missing;
     for record in
-        state.jobs.all().filter(|r| all || !r.state.is_over() || r.state == JobState::Fenced)
+        state.jobs.all().filter(|r| all || !r.state().is_over() || r.state() == JobState::Fenced)
     {
         let count = counts.get(&record.job).copied().unwrap_or(0);
         let mut row = record.row(&jobs.node.config, count);
         let home_is_up = record.home == jobs.node.own() || state.up.contains(&record.home);
-        if !home_is_up && !record.state.is_over() {
+        if !home_is_up && !record.state().is_over() {
             row.state = "home-down".into();
         }
         if let Some(service) = &mut row.service {
@@ -114,7 +114,8 @@ pub(crate) fn jobs(jobs: &Arc<Jobs>, all: bool, brief: bool) -> List<JobRow> {
 
 /// Why processes of a job wait for another CPU. A node that is down has lost those that did.
 pub(crate) fn cpu_wait(state: &State, own: u32, record: &JobRecord) -> Option<String> {
-    let is_live = |slot: u32| !record.state.is_over() && (slot == own || state.up.contains(&slot));
+    let is_live =
+        |slot: u32| !record.state().is_over() && (slot == own || state.up.contains(&slot));
     let waits = record.cpu.waiting.iter().filter(|(slot, _)| is_live(*slot));
     waits.map(|(_, why)| why.clone()).reduce(|all, why| all + "; " + &why)
 }

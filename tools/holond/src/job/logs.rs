@@ -11,6 +11,7 @@ pub(crate) mod reader;
 use super::lifecycle::end;
 use super::Jobs;
 use crate::cluster::record::checkpoints::LogMark;
+use crate::cluster::record::life::{Event, CURRENT_RUN};
 use crate::cluster::record::{log_path, JobRecord, JobState, LOG_DIR};
 use crate::host::tasks;
 use crate::host::time::age;
@@ -55,8 +56,8 @@ pub(crate) fn cut(jobs: &Arc<Jobs>, with_ended: bool) {
         let state = jobs.cluster.state();
         // The log of a job whose home is moving is being copied.
         let ours = state.jobs.all().filter(|r| r.home == jobs.node.own() && r.moving_to.is_none());
-        let ours = ours.filter(|r| with_ended || !r.state.is_over());
-        ours.map(|r| (r.job, r.account.uid, !r.state.is_over())).collect()
+        let ours = ours.filter(|r| with_ended || !r.state().is_over());
+        ours.map(|r| (r.job, r.account.uid, !r.state().is_over())).collect()
     };
     jobs.trimmed().retain(|job, _| jobs.cluster.state().jobs.get(*job).is_some());
     // This is needed only if a log is too long.
@@ -95,18 +96,18 @@ pub(crate) fn cut(jobs: &Arc<Jobs>, with_ended: bool) {
 fn cut_held(jobs: &Arc<Jobs>, record: &JobRecord) -> io::Result<()> {
     let (job, mark) = (record.job, record.checkpoints.released);
     let is_long = |it: fs::Metadata| it.blocks() * BLOCKS_UNIT > LOG_LEN_MAX;
-    let runs = matches!(record.state, JobState::Running | JobState::Finishing);
+    let runs = matches!(record.state(), JobState::Running | JobState::Finishing);
     if mark.start != 0 {
         report_dropped(jobs, job, LOG_LEN_MAX);
     }
-    let was_read = record.state == JobState::Ended && has_ended_for(record, READING_TIME);
+    let was_read = record.state() == JobState::Ended && has_ended_for(record, READING_TIME);
     if !(runs || was_read) || !log_path(job).metadata().is_ok_and(is_long) {
         return Ok(());
     }
     if record.holds_output() && held_log::held_len(record) > HELD_LEN_MAX {
         let why = format!("{} GiB of its output was waiting for a checkpoint", HELD_LEN_MAX >> 30);
-        let jobs = jobs.clone();
-        tasks::spawn(move || end::over(&jobs, job, JobState::Lost, Some(why)));
+        let (jobs, run) = (jobs.clone(), record.restarts());
+        tasks::spawn(move || _ = end::handle(&jobs, (job, run), Event::Failed, Some(why)));
         return Ok(());
     }
     let mut options = OpenOptions::new();
@@ -129,7 +130,7 @@ pub(super) fn trim_held(log: &File, mark: LogMark) -> io::Result<LogMark> {
 }
 
 fn has_ended_for(record: &JobRecord, time: Duration) -> bool {
-    record.ended.as_ref().is_some_and(|ended| age(ended) > time)
+    record.ended().is_some_and(|ended| age(ended) > time)
 }
 
 /// The held logs of exited jobs that may not have been read and trimmed yet.
@@ -162,11 +163,10 @@ fn report_dropped(jobs: &Arc<Jobs>, job: u32, limit: u64) {
 
 /// Records that output of a job's terminal is missing from its log.
 pub(super) fn report_unwritten(jobs: &Jobs, job: u32, error: &io::Error) {
-    if jobs.cluster.job(job).is_none_or(|record| record.ending.log_error.is_some()) {
+    let why = format!("cannot write {} on {}: {error}", log_path(job).display(), jobs.node.name());
+    if jobs.cluster.apply((job, CURRENT_RUN), Event::LogFailed(why.clone())).is_none() {
         return;
     }
-    let why = format!("cannot write {} on {}: {error}", log_path(job).display(), jobs.node.name());
-    jobs.cluster.change_job(job, |record| record.ending.log_error = Some(why.clone()));
     jobs.node.note(EventRow {
         kind: EventKind::OutputDropped.into(),
         job: Some(job),
@@ -365,8 +365,8 @@ mod tests {
         let jobs = crate::daemon::tests::daemon().jobs.clone();
         for (job, ago) in [(3, Duration::ZERO), (4, 3 * READING_TIME)] {
             let mut record = crate::cluster::record::tests::record(job, 0);
-            record.state = JobState::Ended;
-            record.ended = Some((jiff::Timestamp::now() - ago).to_string());
+            record.forge().state = JobState::Ended;
+            record.forge().ended = Some((jiff::Timestamp::now() - ago).to_string());
             record.checkpoints.final_log = Some(Default::default());
             jobs.cluster.state().jobs.merge(record);
         }

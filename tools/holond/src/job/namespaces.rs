@@ -44,7 +44,8 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
     }
     let init = jobs.inits.get_or_make(job, || {
         // The job may have ended while this waited for the lock.
-        if jobs.cluster.job(job).is_some_and(|now| now.state.is_over() || now.home != record.home) {
+        if jobs.cluster.job(job).is_some_and(|now| now.state().is_over() || now.home != record.home)
+        {
             anyhow::bail!("job {job} has ended or has a new home");
         }
         if jobs.cluster.job(job).is_some_and(|now| now.moving_to.is_some()) {
@@ -53,7 +54,7 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
         anyhow::ensure!(record.disk_node().is_none(), "job {job} is displaced");
         let is_away = record.is_service() && record.home != jobs.node.own();
         anyhow::ensure!(!is_away, "job {job} is a service, whose processes stay on its home");
-        if record.restarts > 0 {
+        if record.restarts() > 0 {
             // With an older record, a restarted daemon would take this init for an arrival.
             store::write(&jobs.cluster);
         }
@@ -128,7 +129,7 @@ fn create_first(
 
 /// Whether an init was made by [`create_for_arrival`], and the job has not arrived yet.
 pub(crate) fn awaits_arrival(instance: Instance, record: &JobRecord) -> bool {
-    instance.restarts > record.restarts
+    instance.restarts > record.restarts()
 }
 
 fn create(
@@ -153,7 +154,7 @@ fn create(
         }
     }
     let is_arrival = view.arrival().is_some() && restored.is_none();
-    let instance = Instance { job, restarts: record.restarts + u32::from(is_arrival) };
+    let instance = Instance { job, restarts: record.restarts() + u32::from(is_arrival) };
     // A job that was restored has its own host name and its own clocks, like one that has moved.
     let read_clocks = || match record.moves {
         0 if record.hostname.is_none() => jobs.cluster.call(record.home, &ReadClocks, QUERY_TIME),

@@ -76,11 +76,11 @@ pub(crate) fn ask(jobs: &Arc<Jobs>, record: &JobRecord) -> Vec<u32> {
     let is_new = jobs.pids.hosted.lock().insert(record.job);
     jobs.pids.witnesses.lock().retain(|run, _| run.job != record.job);
     // A run ends with the init on its home, so a new init there has no earlier PIDs to avoid.
-    if record.home == jobs.node.own() || record.state == JobState::Starting {
+    if record.home == jobs.node.own() || record.state() == JobState::Starting {
         return Vec::new();
     }
     let (instance, slot) =
-        (Instance { job: record.job, restarts: record.restarts }, jobs.node.own());
+        (Instance { job: record.job, restarts: record.restarts() }, jobs.node.own());
     let request = PrecedesRun { instance, life: jobs.node.life };
     if is_new && matches!(jobs.cluster.call(record.home, &request, ASK_TIME), Ok(true)) {
         return Vec::new();

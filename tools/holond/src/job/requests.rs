@@ -186,7 +186,8 @@ fn signal_job(jobs: &Arc<Jobs>, SignalJob { job, signal }: SignalJob) -> Result<
 
 fn mark_killed(jobs: &Arc<Jobs>, job: u32) -> Result<(), ApiError> {
     end::killed(jobs, job);
-    if jobs.cluster.job(job).is_none_or(|it| it.state == JobState::Ended && !it.is_unconfirmed()) {
+    if jobs.cluster.job(job).is_none_or(|it| it.state() == JobState::Ended && !it.is_unconfirmed())
+    {
         return Ok(());
     }
     let why = "no majority of the nodes has recorded its end, so it may be restarted";
@@ -229,7 +230,10 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
         .add(jobs, |jobs, HasLostMemory { process }, _| Ok(lost_memory::is_victim(jobs, process)));
     handlers.add(jobs, |jobs, MarkKilled { job }, _| mark_killed(jobs, job));
     handlers.add(jobs, |jobs, ReportLoss { job, run }, _| {
-        if jobs.cluster.job(job).is_some_and(|it| (it.home, it.restarts) == (jobs.node.own(), run))
+        if jobs
+            .cluster
+            .job(job)
+            .is_some_and(|it| (it.home, it.restarts()) == (jobs.node.own(), run))
         {
             restart::on_partial_loss(jobs, job);
         }

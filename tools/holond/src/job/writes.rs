@@ -372,7 +372,8 @@ pub(crate) fn adopt(jobs: &Jobs) {
     jobs.writes.load(fd_store::take_watch().map(Group::from_fd));
     let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
     for record in ours {
-        let init = jobs.inits.get(record.job).filter(|it| it.instance.restarts == record.restarts);
+        let init =
+            jobs.inits.get(record.job).filter(|it| it.instance.restarts == record.restarts());
         let scope = match record.uses_home_disk() {
             true => Scope::Disk,
             false => Scope::Originals(originals(&record)),
@@ -389,7 +390,7 @@ pub(crate) fn originals(record: &JobRecord) -> Vec<PathBuf> {
 
 /// Whether a job can still run, be restored, or have a copy written back.
 fn needs_history(record: &JobRecord) -> bool {
-    match record.state {
+    match record.state() {
         JobState::Ended => record.has_copies(),
         JobState::Lost => record.has_copies() || !record.checkpoints.is_unused(),
         JobState::Starting | JobState::Running | JobState::Finishing | JobState::Fenced => true,

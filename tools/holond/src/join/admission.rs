@@ -207,7 +207,7 @@ impl Members {
         let refers = |job: &JobRecord| {
             let has_job = [Some(job.home), job.moving_to, job.disk_node()].contains(&Some(slot))
                 || job.checkpoints.holders().contains(&slot);
-            has_job && job.state != JobState::Ended
+            has_job && job.state() != JobState::Ended
                 || job.carried.iter().any(|it| [it.node, it.copy_on].contains(&Some(slot)))
         };
         let has_jobs = self.cluster.state().jobs.all().any(refers);

@@ -40,7 +40,7 @@ impl Members {
 
     fn running_job(&self, matches: impl Fn(&JobRecord) -> bool) -> Option<u32> {
         let state = self.cluster.state();
-        let job = state.jobs.all().find(|it| !it.state.is_over() && matches(it));
+        let job = state.jobs.all().find(|it| !it.state().is_over() && matches(it));
         job.map(|it| it.job)
     }
 
@@ -147,7 +147,7 @@ mod tests {
             // This stands in for the coordinator.
             while !removal.is_finished() {
                 for due in takeover::due(&first) {
-                    first.state().jobs.change(due.job, |it| it.state = JobState::Lost);
+                    first.state().jobs.change(due.job, |it| it.forge().state = JobState::Lost);
                 }
                 std::thread::sleep(Duration::from_millis(10));
             }

@@ -178,7 +178,7 @@ fn send_away(jobs: &Arc<Jobs>, lease_lapses: bool, end: Instant) {
     shutdown::give_back(jobs, "its home is going to sleep", is_chosen);
     // The others may have no quorum without this node.
     let end = end.min(Instant::now() + jobs.node.time(RESTART_TIME));
-    let is_pending = |it: JobRecord| matches!(it.state, JobState::Fenced | JobState::Starting);
+    let is_pending = |it: JobRecord| matches!(it.state(), JobState::Fenced | JobState::Starting);
     wait_while(jobs, end, || stopped.iter().filter_map(|it| cluster.job(it.job)).any(is_pending));
 }
 
@@ -268,7 +268,7 @@ mod tests {
         job.checkpoints.lent = Some(Lent { run: 0, lender: "desk".into() });
         jobs.cluster.state().jobs.merge(job);
         assert!(waits_for(Duration::from_millis(200)));
-        jobs.cluster.state().jobs.change(7, |it| it.restarts += 1);
+        jobs.cluster.state().jobs.change(7, |it| it.forge().restarts += 1);
         assert!(!waits_for(Duration::from_secs(60)), "the job has returned");
     }
 

@@ -49,7 +49,7 @@ impl Remaining {
     fn has_own(&self, own: u32) -> bool {
         let is_guest = |i: &Instance| self.records.get(&i.job).is_some_and(|r| r.home != own);
         // Its first process has exited, and all of the rest may be on other nodes.
-        let is_finishing = |r: &JobRecord| r.home == own && r.state == JobState::Finishing;
+        let is_finishing = |r: &JobRecord| r.home == own && r.state() == JobState::Finishing;
         !self.busy.iter().all(is_guest) || self.records.values().any(is_finishing)
     }
 }

@@ -56,7 +56,7 @@ mod tests {
             (4, 0, JobState::Fenced, 0, Mode::Stopped),
         ] {
             let (name, service) = (Some("db".into()), Some(Box::default()));
-            let mut record = JobRecord { name, service, state, ..record(job, home) };
+            let mut record = JobRecord { name, service, ..record(job, home) }.in_state(state);
             record.change_service(|it| (it.settings.started_by, it.mode) = (started_by, mode));
             assert!(cluster.state().jobs.merge(record));
         }

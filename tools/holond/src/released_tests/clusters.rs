@@ -63,7 +63,7 @@ fn assert_listed(daemon: &Daemon, sample: &Path) {
             fields.get_mut(part).and_then(Value::as_object_mut).and_then(|it| it.remove(varying));
         }
         // The list was printed before the files were copied.
-        if daemon.cluster.job(job).expect("known").state == JobState::Ended {
+        if daemon.cluster.job(job).expect("known").state() == JobState::Ended {
             fields.retain(|name, _| name != "state" && name != "checkpoint");
         }
         assert_keeps(listed.iter().find(|it| it.job == job).expect("listed"), &printed);
@@ -136,7 +136,7 @@ fn format_4() {
     let granted = agreed.runs.all().map(|(job, it)| {
         let record: JobRecord = serde_json::from_str(&it.record).expect("a record");
         assert_keeps(&record, &serde_json::from_str(&it.record).expect("JSON"));
-        (job, it.at.home, record.state == JobState::Ended, record.is_service())
+        (job, it.at.home, record.state() == JobState::Ended, record.is_service())
     });
     assert_eq!(granted.collect::<Vec<_>>(), [(3, 0, true, false), (5, 1, false, true)]);
 }

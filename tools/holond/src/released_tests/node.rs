@@ -55,7 +55,8 @@ fn the_job_table() {
         store::load(&cluster);
         let records = records().map(|it| serde_json::from_value::<JobRecord>(it).expect("valid"));
         // The first write makes the file, and each later one adds a line.
-        let outdated = JobRecord { revision: 0, name: None, ..records[1].clone() };
+        let outdated =
+            JobRecord { name: None, ..records[1].clone() }.forged(|life| life.revision = 0);
         for record in [outdated].into_iter().chain(records) {
             cluster.state().jobs.merge(record);
             store::commit(&cluster).expect("written");

@@ -46,7 +46,7 @@ pub(super) fn serve(
             let what = format!("cannot restore job {job}");
             run::credentials_of(&api.jobs, connection, caller, &what)?;
             let record = owned(api, caller, job, &what)?;
-            let is_homeless = record.state.is_over() && !api.cluster.is_up(record.home);
+            let is_homeless = record.state().is_over() && !api.cluster.is_up(record.home);
             let slot = if is_homeless { api.node.own() } else { record.home };
             let calls = (&RollBack { job, previous }, &GetHomeProgress { job });
             let restored = progress::call(api, connection, slot, calls, &what)?;

@@ -40,7 +40,7 @@ pub(super) fn serve(
 }
 
 pub(super) fn has_ended(record: &JobRecord) -> bool {
-    matches!(record.state, JobState::Ended | JobState::Lost)
+    matches!(record.state(), JobState::Ended | JobState::Lost)
 }
 
 fn nothing_kept(record: &JobRecord) -> ApiError {

@@ -174,7 +174,7 @@ impl Client<'_> {
             job: Some(job),
             directories: copied().map(|it| it.path.to_lossy()).collect(),
             bytes: sizes.into_iter().map(|(_, size)| size.ok()).sum(),
-            time: record.ended.clone(),
+            time: record.ended().map(String::from),
             only_copy: true,
             note: problem.unwrap_or_else(|| "not written back".into()),
             ..Item::Results(job).row()
@@ -265,7 +265,7 @@ mod tests {
         ] {
             let carried = vec![Carried { copy_on, ..Carried::new(Path::new("/work"), 0, false) }];
             let account = account(user).expect("everywhere");
-            let record = JobRecord { account, state, carried, ..record(job, 0) };
+            let record = JobRecord { account, carried, ..record(job, 0) }.in_state(state);
             daemon.jobs.cluster.state().jobs.merge(record);
         }
         let uid = account("nobody").expect("everywhere").uid;

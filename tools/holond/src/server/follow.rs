@@ -17,7 +17,7 @@ const LOOK_TIME: Duration = Duration::from_secs(1);
 
 /// Whether a job has ended and will not be restarted.
 fn has_ended(record: &JobRecord) -> bool {
-    matches!(record.state, JobState::Ended | JobState::Lost) && !record.is_unconfirmed()
+    matches!(record.state(), JobState::Ended | JobState::Lost) && !record.is_unconfirmed()
 }
 
 /// The last reply about such a job.
@@ -118,12 +118,13 @@ pub(super) fn logs(
                 missed = missed.or(send_chunk(connection, &record, &chunk, what)?);
                 // Without this, a job that keeps writing would be followed for ever.
                 if !wait && (chunk.is_last || chunk.data.as_bytes().is_empty()) {
-                    let missed = missed.map(|gap| gap.to_string()).or(record.ending.log_error);
+                    let missed =
+                        missed.map(|gap| gap.to_string()).or(record.ending().log_error.clone());
                     let last = end.filter(|_| follow).unwrap_or(Reply::Done { note: "".into() });
                     return missed.map_or(Ok(last), |why| Err(incomplete(what, why)));
                 }
             }
-            Err(CallError::Down) if follow && record.state == JobState::Lost && end.is_some() => {
+            Err(CallError::Down) if follow && record.state() == JobState::Lost && end.is_some() => {
                 return end.ok_or_else(|| client_gone(what));
             }
             Err(error) if is_passing(cluster, &record, &error, wait) => {
@@ -173,7 +174,7 @@ fn read(cluster: &Cluster, record: &JobRecord, request: &ReadLog) -> Result<Chun
 /// Whether a reader has to wait, because the log is incomplete until a restore has succeeded.
 fn awaits_restore(record: &JobRecord, follow: bool) -> bool {
     record.is_restored_run()
-        && (record.state == JobState::Starting || follow && record.state == JobState::Fenced)
+        && (record.state() == JobState::Starting || follow && record.state() == JobState::Fenced)
 }
 
 /// Where a reader continues in a log that was rolled back. It must not skip as many bytes as it has
@@ -197,11 +198,11 @@ fn is_passing(
     is_following: bool,
 ) -> bool {
     let has_changed = cluster.job(record.job).is_some_and(|now| now.home != record.home);
-    let is_moving = record.moving_to.is_some() && !record.state.is_over();
+    let is_moving = record.moving_to.is_some() && !record.state().is_over();
     match error {
         // A former home refuses, and may have heard of the takeover before this node.
         _ if is_following && record.checkpoints.hold_output => true,
-        CallError::Refused(_) => has_changed || is_moving || record.state == JobState::Starting,
+        CallError::Refused(_) => has_changed || is_moving || record.state() == JobState::Starting,
         _ => is_following,
     }
 }
@@ -233,7 +234,9 @@ mod tests {
             let (cluster, log, restarts) = &**home;
             let chunk = log.lock().read(cursor, wait, *restarts);
             if chunk.is_last {
-                let end = |it: &mut JobRecord| (it.state, it.status) = (JobState::Ended, Some(0));
+                let end = |it: &mut JobRecord| {
+                    (it.forge().state, it.forge().status) = (JobState::Ended, Some(0))
+                };
                 cluster.state().jobs.change(job, end);
             }
             Ok(chunk)

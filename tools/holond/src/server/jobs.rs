@@ -41,7 +41,7 @@ pub(super) fn own_job(
     job: u32,
     what: &str,
 ) -> Result<JobRecord, ApiError> {
-    let is_there = |r: JobRecord| !r.state.is_over() || r.state == JobState::Fenced;
+    let is_there = |r: JobRecord| !r.state().is_over() || r.state() == JobState::Fenced;
     if !api.cluster.job(job).is_some_and(is_there) {
         return Err(ApiError::new(Code::NotFound, what, format!("job {job} is not running"))
             .fix("see `clusterctl job list`"));
@@ -120,13 +120,13 @@ pub(super) fn kill(api: &Arc<Api>, job: u32, signal: i32, what: &str) -> Result<
     }
     let is_stored = change::ask(&api.jobs, job, &StopService { job }, what).or_else(|error| {
         // If the service has no run, a takeover can end it before the request is repeated.
-        let has_ended = api.cluster.job(job).is_some_and(|it| it.state == JobState::Ended);
+        let has_ended = api.cluster.job(job).is_some_and(|it| it.state() == JobState::Ended);
         has_ended.then_some(true).ok_or(error)
     })?;
-    if let Some(home) = api.cluster.job(job).filter(|it| !it.state.is_over()).map(|it| it.home) {
+    if let Some(home) = api.cluster.job(job).filter(|it| !it.state().is_over()).map(|it| it.home) {
         let sent = api.cluster.call(home, &SignalJob { job, signal }, ACTION_TIME);
         // Its init may have gone during the call.
-        if api.cluster.job(job).is_some_and(|it| it.state == JobState::Running) {
+        if api.cluster.job(job).is_some_and(|it| it.state() == JobState::Running) {
             sent.map_err(|error| error.for_user(what, &api.node.config.name(home)))?;
         }
     }
@@ -183,7 +183,8 @@ mod tests {
     fn the_removal_of_a_service_succeeds_if_a_takeover_has_completed_it() {
         let daemon = crate::daemon::tests::daemon();
         let (state, service) = (JobState::Ended, Some(Box::default()));
-        let ended = JobRecord { state, service, ..crate::cluster::record::tests::record(3, 0) };
+        let ended =
+            JobRecord { service, ..crate::cluster::record::tests::record(3, 0) }.in_state(state);
         daemon.cluster.state().jobs.merge(ended);
         assert!(kill(&daemon.api, 3, libc::SIGTERM, "").is_ok());
     }

@@ -69,7 +69,7 @@ pub(crate) fn status(api: &Arc<Api>) -> Status {
     let (encryption, handshakes) = api.tunnel.status(&api.node.config);
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let nodes_up = count(nodes.iter().filter(|n| n.state == NodeState::Up).count());
-    let jobs = api.cluster.state().jobs.all().filter(|r| !r.state.is_over()).count();
+    let jobs = api.cluster.state().jobs.all().filter(|r| !r.state().is_over()).count();
     Status {
         api_version: API_VERSION.into(),
         kind: "Status".into(),

@@ -44,7 +44,7 @@ pub(crate) fn prepare(jobs: &Jobs, spec: &mut RunSpec, account: &Account) -> Res
 /// Checks that the name, the addresses and the volumes in a new record are free for it to use.
 pub(crate) fn check_claims(jobs: &Jobs, new: &JobRecord) -> Result<(), ApiError> {
     let is_namesake = |it: &&JobRecord| {
-        let is_live = !it.state.is_over() || it.live_service().is_some();
+        let is_live = !it.state().is_over() || it.live_service().is_some();
         is_live && it.job != new.job && (it.account.uid, &it.name) == (new.account.uid, &new.name)
     };
     let namesake = jobs.cluster.state().jobs.all().find(is_namesake).map(|it| it.job);

@@ -5,6 +5,7 @@ use super::runs;
 use super::settings::{amend, apply, compare, note_update, Updated, HELD_KEYS};
 use crate::cluster::agreement;
 use crate::cluster::failover::{evidence, siting, takeover};
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::service::check_paths;
 use crate::host::tasks;
@@ -112,9 +113,9 @@ pub(crate) fn ask_until_stored(
 
 /// Whether this node can change a record. A start or a move would go on with its own copy.
 pub(super) fn is_changeable(jobs: &Jobs, record: &JobRecord) -> bool {
-    let is_settled = record.state == JobState::Running || runs::is_ending(record);
+    let is_settled = record.state() == JobState::Running || runs::is_ending(record);
     record.moving_to.is_none()
-        && (record.state == JobState::Fenced || is_settled && record.home == jobs.node.own())
+        && (record.state() == JobState::Fenced || is_settled && record.home == jobs.node.own())
 }
 
 /// Whether a service has no run. A home that only this node cannot reach would keep running it, as
@@ -124,7 +125,7 @@ pub(super) fn is_homeless(jobs: &Jobs, seen: &JobRecord) -> bool {
         keeper(jobs, seen.home) != seen.home
             && evidence::confirm_gone(&jobs.cluster, seen).is_some()
     };
-    seen.moving_to.is_none() && (seen.state == JobState::Fenced || is_gone())
+    seen.moving_to.is_none() && (seen.state() == JobState::Fenced || is_gone())
 }
 
 /// Connected nodes are not enough to restart a service: their daemons have to answer too.
@@ -188,7 +189,7 @@ fn update(
         return Ok(Some(Updated { is_outdated: true, ..Updated::default() }));
     }
     check_update(jobs, &new, from)?;
-    let is_running = seen.state == JobState::Running && !is_homeless;
+    let is_running = seen.state() == JobState::Running && !is_homeless;
     let is_deferred = is_running && seen.is_in_maintenance();
     if let Some(key) = HELD_KEYS.iter().find(|key| is_deferred && updated.has(key)) {
         return Err(start::cant(format!("its {key} cannot change during maintenance"))
@@ -207,7 +208,7 @@ fn update(
         if ends_run {
             runs::mark_ending(it);
         } else if is_homeless {
-            (it.state, it.main_pid) = (JobState::Fenced, 0);
+            it.note(Event::Homeless);
         }
     };
     let Some(record) = amend(jobs, &seen, change) else { return Ok(None) };

@@ -96,7 +96,7 @@ pub(crate) fn control(
         Mode::Maintenance => format!("cannot begin the maintenance of job {job}"),
     };
     require_upgraded(&jobs.cluster, &what)?;
-    let ends_run = jobs.cluster.job(job).filter(|_| restarts).map(|it| it.restarts);
+    let ends_run = jobs.cluster.job(job).filter(|_| restarts).map(|it| it.restarts());
     let request = ControlService { job, mode: Some(mode), ends_run };
     Waiter::new(jobs, connection, job).finish(&ask_until_stored(jobs, job, &request, &what)?)
 }

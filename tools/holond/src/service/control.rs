@@ -3,6 +3,7 @@
 use super::change::{is_changeable, is_homeless, require_quorum};
 use super::runs;
 use super::settings::{amend, Updated};
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::job::lifecycle::start::cant;
 use crate::job::Jobs;
@@ -43,11 +44,11 @@ pub(super) fn control(
         return Ok(None);
     }
     let mode = request.mode.unwrap_or(service.mode);
-    let restarts = request.ends_run.is_some_and(|run| seen.restarts <= run);
+    let restarts = request.ends_run.is_some_and(|run| seen.restarts() <= run);
     let mut ends_run = false;
     let change = |it: &mut JobRecord| {
         if is_homeless {
-            (it.state, it.main_pid) = (JobState::Fenced, 0);
+            it.note(Event::Homeless);
         }
         ends_run = set_mode(it, mode, restarts);
     };
@@ -65,7 +66,7 @@ pub(super) fn control(
 pub(super) fn set_mode(record: &mut JobRecord, mode: Mode, restarts: bool) -> bool {
     let is_outdated =
         runs::lacks_command(record) || record.service.as_ref().is_some_and(|it| it.needs_restart);
-    let ends_run = record.state == JobState::Running
+    let ends_run = record.state() == JobState::Running
         && match mode {
             Mode::Active => restarts || is_outdated,
             Mode::Stopped => true,

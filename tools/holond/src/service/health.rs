@@ -62,11 +62,11 @@ impl Watch {
 
 /// Identifies one execution of a service's command.
 fn key(record: &JobRecord) -> (u32, u32, u32) {
-    (record.job, record.restarts, record.main_pid)
+    (record.job, record.restarts(), record.main_pid())
 }
 
 fn is_watched(record: &JobRecord) -> bool {
-    record.state == JobState::Running
+    record.state() == JobState::Running
         && record.moving_to.is_none()
         && !record.is_in_maintenance()
         && record.service.as_ref().is_some_and(|it| !it.is_stopping)
@@ -84,7 +84,7 @@ pub(super) fn tick(services: &Arc<Supervision>) {
     services.watches.lock().retain(|run, _| ours.iter().any(|it| key(it) == *run));
     for record in &ours {
         let (job, Some(service)) = (record.job, &record.service) else { continue };
-        let health = service.health_in(record.state);
+        let health = service.health_in(record.state());
         let pause = |check: &HealthCheck| match health {
             Health::Starting => jobs.node.time(STARTING_PAUSE),
             _ => scaled(jobs, check.every_ms),
@@ -164,7 +164,7 @@ fn execute(
     output: &mut Vec<u8>,
 ) -> Result<()> {
     let job = record.job;
-    let init = jobs.inits.get(job).filter(|it| it.instance.restarts == record.restarts);
+    let init = jobs.inits.get(job).filter(|it| it.instance.restarts == record.restarts());
     let (init, spec) = init.zip(record.spec.as_deref()).context("the job has no init")?;
     let mut spec = RunSpec { argv: check.argv.clone(), ..spec.clone() };
     start::set_env(jobs, &mut spec, record);

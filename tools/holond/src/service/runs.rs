@@ -3,6 +3,7 @@
 use super::settings;
 use crate::cluster::agreement;
 use crate::cluster::failover::takeover;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::service::waits_for;
 use crate::host::{systemd, tasks};
@@ -31,7 +32,7 @@ pub(crate) fn begin_run(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<bool, Ap
     if service.is_stopping {
         return Err(cant("it has been stopped"));
     }
-    if record.restarts == 0 && !takeover::is_accepted(&jobs.cluster, record) {
+    if record.restarts() == 0 && !takeover::is_accepted(&jobs.cluster, record) {
         return Err(cant("no majority of the nodes has stored it").fix("see `clusterctl status`"));
     }
     let wait = waits_for(&jobs.cluster.state(), record).map(|it| format!("it waits for {it}"));
@@ -51,22 +52,23 @@ pub(crate) fn begin_run(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<bool, Ap
 /// Whether a thread of the home is ending the run in this record.
 pub(super) fn is_ending(record: &JobRecord) -> bool {
     let run = record.service.as_ref().and_then(|it| it.ending_run);
-    record.state == JobState::Starting && run == Some(record.restarts)
+    record.state() == JobState::Starting && run == Some(record.restarts())
 }
 
 /// The caller has to [`finish`] the run.
 pub(super) fn mark_ending(record: &mut JobRecord) {
-    let run = record.restarts;
-    (record.state, record.main_pid) = (JobState::Starting, 0);
-    record.change_service(|it| it.ending_run = Some(run));
+    let run = record.restarts();
+    if record.note(Event::Stopping { status: None }) {
+        record.change_service(|it| it.ending_run = Some(run));
+    }
 }
 
 /// Takes the right to end a run, unless it has changed since it was `seen`, and applies `change`.
 fn claim_end(jobs: &Jobs, seen: &JobRecord, change: impl FnOnce(&mut JobRecord)) -> bool {
     let mut is_claimed = false;
     jobs.cluster.change_job(seen.job, |it| {
-        let is_same =
-            (it.restarts, it.state, it.main_pid) == (seen.restarts, seen.state, seen.main_pid);
+        let is_same = (it.restarts(), it.state(), it.main_pid())
+            == (seen.restarts(), seen.state(), seen.main_pid());
         is_claimed = is_same && it.moving_to.is_none() && !is_ending(it);
         if is_claimed {
             mark_ending(it);
@@ -86,10 +88,11 @@ pub(super) fn stop_time(jobs: &Jobs, record: &JobRecord) -> Duration {
 /// fences it for its restart.
 pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Duration) {
     let (job, began) = (run.job, Instant::now());
-    log::info!("job {job}: ending run {}: {reason}", run.restarts);
+    log::info!("job {job}: ending run {}: {reason}", run.restarts());
     // The run can be fenced and taken over during the waits, even by this node.
-    let current =
-        || jobs.cluster.job(job).filter(|it| it.restarts == run.restarts && is_ending(it))?.service;
+    let current = || {
+        jobs.cluster.job(job).filter(|it| it.restarts() == run.restarts() && is_ending(it))?.service
+    };
     // If this fails, the processes are killed with their cgroup at the end.
     let send = |signal| drop(current().map(|_| end::signal(jobs, job, signal)));
     send(libc::SIGTERM);
@@ -104,7 +107,7 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
     while current().is_some_and(|it| began.elapsed() < it.back_off()) && !is_drained() {
         std::thread::sleep(POLL_TIME);
     }
-    let may_repeat = current().is_some_and(|it| it.may_repeat(run.restarts)) && !is_drained();
+    let may_repeat = current().is_some_and(|it| it.may_repeat(run.restarts())) && !is_drained();
     if may_repeat && is_on_its_own(jobs, job) {
         match repeat_command(jobs, run) {
             Ok(()) => return,
@@ -113,9 +116,8 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
     }
     match current() {
         Some(service) if service.is_stopping => {
-            let terminated = end::status_code(libc::SIGTERM);
-            jobs.cluster.change_job(job, |it| it.status = it.status.or(Some(terminated)));
-            end::over(jobs, job, JobState::Ended, None);
+            let status = end::status_code(libc::SIGTERM);
+            end::handle(jobs, (job, run.restarts()), Event::Terminated { status }, None);
         }
         Some(_) if is_rolled_back => {
             failure::fence(jobs, job, &format!("{reason}; its update was rolled back"));
@@ -141,7 +143,7 @@ fn is_on_its_own(jobs: &Jobs, job: u32) -> bool {
 /// and the fence belong to the init.
 fn repeat_command(jobs: &Arc<Jobs>, run: &JobRecord) -> anyhow::Result<()> {
     let job = run.job;
-    let init = jobs.inits.get(job).filter(|it| it.instance.restarts == run.restarts);
+    let init = jobs.inits.get(job).filter(|it| it.instance.restarts == run.restarts());
     let (init, mut spec) = init.zip(run.spec.clone()).context("its init has ended")?;
     let limit = Instant::now() + jobs.node.time(QUERY_TIME);
     while !init.is_empty() {
@@ -152,7 +154,7 @@ fn repeat_command(jobs: &Arc<Jobs>, run: &JobRecord) -> anyhow::Result<()> {
     let mut resumed = None;
     jobs.cluster.change_job(job, |it| resumed = cancel_end(it, run).then(|| it.clone()));
     let record = resumed.context("it has been updated or stopped")?;
-    log::info!("job {job}: there is no quorum; repeating its command in run {}", run.restarts);
+    log::info!("job {job}: there is no quorum; repeating its command in run {}", run.restarts());
     start::set_env(jobs, &mut spec, &record);
     let streams = streams.each_ref().map(AsRawFd::as_raw_fd);
     match start::spawn(jobs, &init, &spec, &record.command_account(), &streams) {
@@ -165,8 +167,8 @@ fn repeat_command(jobs: &Arc<Jobs>, run: &JobRecord) -> anyhow::Result<()> {
 /// Turns the end of a run into a start, unless the service has been updated or stopped meanwhile.
 pub(super) fn cancel_end(record: &mut JobRecord, run: &JobRecord) -> bool {
     let is_wanted = is_ending(record)
-        && (record.restarts, &record.spec, &record.account)
-            == (run.restarts, &run.spec, &run.account)
+        && (record.restarts(), &record.spec, &record.account)
+            == (run.restarts(), &run.spec, &run.account)
         && record.service.as_ref().is_some_and(|it| !it.is_stopping && it.mode.is_active());
     if is_wanted {
         record.change_service(|it| (it.ending_run, it.health) = (None, Health::Starting));
@@ -189,13 +191,13 @@ pub(crate) fn resume_end(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
 
 /// Whether a run continues without its command, as it does only for maintenance.
 pub(super) fn lacks_command(record: &JobRecord) -> bool {
-    record.is_service() && record.state == JobState::Running && record.main_pid == 0
+    record.is_service() && record.state() == JobState::Running && record.main_pid() == 0
 }
 
 /// Kills a stopped service whose command does not exit in time.
 pub(super) fn enforce_stop(jobs: &Jobs, run: &JobRecord) {
     let (news, limit) = (jobs.cluster.state().jobs.watch(), Instant::now() + stop_time(jobs, run));
-    while jobs.cluster.job(run.job).is_some_and(|it| it.awaits_exit(run.main_pid)) {
+    while jobs.cluster.job(run.job).is_some_and(|it| it.awaits_exit(run.main_pid())) {
         if news.recv_deadline(limit).is_err() {
             if let Err(error) = end::signal(jobs, run.job, libc::SIGKILL) {
                 log::warn!("cannot kill job {}: {error:#}", run.job);
@@ -208,15 +210,15 @@ pub(super) fn enforce_stop(jobs: &Jobs, run: &JobRecord) {
 /// Counts a failure of the run that was `seen`, and ends it in the background. Nothing ends a
 /// run during maintenance.
 pub(crate) fn fail(jobs: &Arc<Jobs>, seen: &JobRecord, why: String) {
-    if seen.state == JobState::Running && seen.is_in_maintenance() {
+    if seen.state() == JobState::Running && seen.is_in_maintenance() {
         return;
     }
     let (has_started, note) =
-        (seen.state == JobState::Running, format!("on {}: {why}", jobs.node.name()));
+        (seen.state() == JobState::Running, format!("on {}: {why}", jobs.node.name()));
     let count = |it: &mut JobRecord| {
         it.change_service(|it| it.note_failure(seen.home, has_started, note));
         if has_started {
-            it.change_service(|it| it.repeatable_run = Some(seen.restarts));
+            it.change_service(|it| it.repeatable_run = Some(seen.restarts()));
         }
     };
     if claim_end(jobs, seen, count) {
@@ -243,7 +245,7 @@ pub(crate) fn on_exit(jobs: &Arc<Jobs>, record: &JobRecord, pid: u32, code: i32)
         return fail(jobs, record, cause.unwrap_or(why));
     }
     let note = |it: &mut JobRecord| {
-        it.status = Some(code);
+        it.note(Event::Stopping { status: Some(code) });
         it.change_service(|it| it.is_stopping = true);
         if has_forked {
             let why = format!("on {}: {why}", jobs.node.name());
@@ -257,14 +259,15 @@ pub(crate) fn on_exit(jobs: &Arc<Jobs>, record: &JobRecord, pid: u32, code: i32)
 
 /// Keeps the run for `job exec`, unless the maintenance has ended since the record was `seen`.
 fn on_exit_in_maintenance(jobs: &Arc<Jobs>, seen: &JobRecord, code: i32) {
-    let (job, pid) = (seen.job, seen.main_pid);
+    let (job, pid) = (seen.job, seen.main_pid());
     log::info!("job {job}: its command exited with status {code} during maintenance");
     let now = jobs.cluster.change_job(job, |it| {
-        if it.restarts == seen.restarts && it.awaits_exit(pid) && it.is_in_maintenance() {
-            it.main_pid = 0;
+        if it.restarts() == seen.restarts() && it.is_in_maintenance() {
+            it.note(Event::ExitedInMaintenance { pid });
         }
     });
-    if let Some(now) = now.filter(|it| it.restarts == seen.restarts && !it.is_in_maintenance()) {
+    if let Some(now) = now.filter(|it| it.restarts() == seen.restarts() && !it.is_in_maintenance())
+    {
         on_exit(jobs, &now, pid, code);
     }
 }
@@ -295,7 +298,7 @@ pub(super) fn describe_exit(record: &JobRecord, code: i32, has_forked: bool) -> 
 /// Stops a restartable job so that another node restarts it. A service gets up to `limit` to exit.
 pub(crate) fn hand_back(jobs: &Arc<Jobs>, job: u32, reason: &str, limit: Duration) {
     let running =
-        jobs.cluster.job(job).filter(|it| it.is_service() && it.state == JobState::Running);
+        jobs.cluster.job(job).filter(|it| it.is_service() && it.state() == JobState::Running);
     let skip_back_off = |it: &mut JobRecord| it.change_service(|it| it.failures = 0);
     match running.filter(|it| claim_end(jobs, it, skip_back_off)) {
         Some(run) => finish(jobs, &run, reason, limit.min(stop_time(jobs, &run))),

@@ -54,7 +54,7 @@ impl Updated {
         let service = record.service.as_deref();
         let (version, mode) = service.map(|it| (it.history.version, it.mode)).unwrap_or_default();
         let is_stored = takeover::is_accepted(&jobs.cluster, record);
-        Self { since: (record.restarts, record.revision), is_stored, version, mode, ..self }
+        Self { since: (record.restarts(), record.revision()), is_stored, version, mode, ..self }
     }
 }
 
@@ -68,7 +68,7 @@ pub(super) fn amend(
     state.jobs.get(seen.job).filter(|now| *now == seen)?;
     let record = state.jobs.change(seen.job, |it| {
         if it.home != jobs.node.own() {
-            it.revision = it.revision.saturating_add(REVISION_LEAD);
+            it.overtake(it.revision().saturating_add(REVISION_LEAD));
         }
         change(it);
     })?;

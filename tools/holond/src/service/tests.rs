@@ -21,11 +21,9 @@ fn service(jobs: &Jobs, policy: Policy, address: &str) -> JobRecord {
         ..RunSpec::default()
     };
     let account = crate::host::users::account("root").expect("everywhere");
-    JobRecord {
-        state: JobState::Running,
-        main_pid: PID,
-        ..start::record(jobs, JOB, &spec, &account)
-    }
+    start::record(jobs, JOB, &spec, &account)
+        .in_state(JobState::Running)
+        .forged(|life| life.main_pid = PID)
 }
 
 fn running(policy: Policy) -> (Arc<Jobs>, JobRecord) {
@@ -39,8 +37,8 @@ fn running(policy: Policy) -> (Arc<Jobs>, JobRecord) {
 fn outcome(jobs: &Jobs) -> (JobState, u32) {
     let news = jobs.cluster.state().jobs.watch();
     loop {
-        if let Some(record) = jobs.cluster.job(JOB).filter(|it| it.state.is_over()) {
-            return (record.state, record.service.expect("a service").failures);
+        if let Some(record) = jobs.cluster.job(JOB).filter(|it| it.state().is_over()) {
+            return (record.state(), record.service.expect("a service").failures);
         }
         news.recv_timeout(Duration::from_secs(60)).expect("the run ends");
     }
@@ -64,7 +62,7 @@ fn the_policy_decides_on_an_exit_that_is_reported_twice() {
 fn a_stopped_service_is_neither_restarted_nor_taken_over() {
     let (jobs, _) = running(Policy::Always);
     assert_eq!(change::stop(&jobs, JOB), Some(false), "there is no quorum");
-    let next = JobRecord { restarts: 1, ..jobs.cluster.job(JOB).expect("known") };
+    let next = jobs.cluster.job(JOB).expect("known").in_run(1);
     assert!(next.runs_again(), "it has to be fenced until it has exited");
     assert!(runs::begin_run(&jobs, &next).is_err());
     end::main_ended(&jobs, JOB, PID, libc::SIGTERM);
@@ -74,7 +72,7 @@ fn a_stopped_service_is_neither_restarted_nor_taken_over() {
 #[test]
 fn a_node_that_cannot_reach_the_home_does_not_end_its_service() {
     let (jobs, record) = running(Policy::Always);
-    let elsewhere = JobRecord { home: 1, restarts: 1, ..record };
+    let elsewhere = JobRecord { home: 1, ..record }.in_run(1);
     jobs.cluster.state().jobs.merge(elsewhere.clone());
     assert_eq!(change::stop(&jobs, JOB), None);
     assert_eq!(jobs.cluster.job(JOB), Some(elsewhere));
@@ -148,7 +146,7 @@ fn a_command_is_not_repeated_after_an_update_or_a_stop() {
         runs::cancel_end(&mut record, &run)
     };
     assert!(is_repeated(&|_| {}));
-    assert!(!is_repeated(&|it| it.state = JobState::Fenced));
+    assert!(!is_repeated(&|it| it.forge().state = JobState::Fenced));
     assert!(!is_repeated(&|it| it.change_service(|it| it.is_stopping = true)));
     assert!(!is_repeated(&|it| it.spec = service(&jobs, Policy::Always, "192.0.2.8/24").spec));
 }
@@ -158,7 +156,7 @@ fn the_exit_of_a_terminated_run_does_not_end_the_next_one() {
     let (jobs, _) = running(Policy::Always);
     let ending = jobs.cluster.change_job(JOB, runs::mark_ending).expect("ours");
     jobs.cluster.state().jobs.command_ended(ending.home, JOB, PID, libc::SIGTERM);
-    let next = crate::cluster::failover::takeover::next_run(&ending, ending.home);
+    let next = ending.next_run(ending.home, None);
     jobs.cluster.state().jobs.merge(next.clone());
     runs::begin_run(&jobs, &next).expect("not stopped");
     let started = jobs.cluster.state().jobs.command_started(next.home, JOB, PID);
@@ -169,7 +167,7 @@ fn the_exit_of_a_terminated_run_does_not_end_the_next_one() {
 fn the_record_alone_says_whether_a_command_may_be_repeated() {
     for (state, has_started) in [(JobState::Running, true), (JobState::Starting, false)] {
         let (jobs, _) = running(Policy::Always);
-        let seen = jobs.cluster.change_job(JOB, |it| it.state = state).expect("ours");
+        let seen = jobs.cluster.change_job(JOB, |it| it.forge().state = state).expect("ours");
         runs::fail(&jobs, &seen, "it has crashed".into());
         let mut stored = jobs.cluster.job(JOB).and_then(|it| it.service).expect("a service");
         stored.note_failure(seen.home, false, "cannot fork".into());
@@ -189,7 +187,8 @@ fn update_to(jobs: &Jobs, cwd: &str, may_roll_back: bool) -> JobRecord {
         let updated = settings::compare(it, &new).expect("services");
         settings::note_update(it, &updated, may_roll_back);
         settings::apply(it, new, &updated);
-        (it.restarts, it.state, it.main_pid) = (it.restarts + 1, JobState::Running, PID);
+        (it.forge().restarts, it.forge().state, it.forge().main_pid) =
+            (it.restarts() + 1, JobState::Running, PID);
     };
     jobs.cluster.change_job(JOB, change).expect("ours")
 }
@@ -262,7 +261,7 @@ fn a_stopped_service_keeps_its_record_and_gets_no_run() {
     let ending = jobs.cluster.change_job(JOB, stop).expect("ours");
     // Its home has failed before the run was over, so a takeover follows.
     assert!(!is_held(&jobs.cluster.state(), &ending));
-    let next = crate::cluster::failover::takeover::next_run(&ending, ending.home);
+    let next = ending.next_run(ending.home, None);
     jobs.cluster.state().jobs.merge(next.clone());
     assert_eq!(runs::begin_run(&jobs, &next), Ok(false));
     let mut stopped = jobs.cluster.job(JOB).expect("known");
@@ -280,7 +279,7 @@ fn maintenance_keeps_the_run_and_ends_with_a_restart_only_if_one_is_needed() {
         let begin = |it: &mut JobRecord| assert!(!control::set_mode(it, Mode::Maintenance, false));
         during(&jobs, &jobs.cluster.change_job(JOB, begin).expect("ours"));
         let mut record = jobs.cluster.job(JOB).expect("known");
-        assert_eq!((record.state, service_of(&jobs).history.fallback), (JobState::Running, None));
+        assert_eq!((record.state(), service_of(&jobs).history.fallback), (JobState::Running, None));
         control::set_mode(&mut record, Mode::Active, false)
     };
     assert!(!is_restarted(&|jobs, it| runs::fail(jobs, it, "its link is down".into())));
@@ -300,10 +299,10 @@ fn a_service_without_its_command_can_be_removed() {
 #[test]
 fn a_change_by_another_node_outlasts_what_the_cut_off_home_has_recorded() {
     let (jobs, record) = running(Policy::Always);
-    let elsewhere = JobRecord { home: 1, restarts: 1, state: JobState::Fenced, ..record };
+    let elsewhere = JobRecord { home: 1, ..record }.in_run(1).in_state(JobState::Fenced);
     jobs.cluster.state().jobs.merge(elsewhere.clone());
     let changed = settings::amend(&jobs, &elsewhere, |_| ()).expect("unchanged");
-    assert!(changed.is_newer_than(&JobRecord { revision: 20, ..elsewhere.clone() }));
+    assert!(changed.is_newer_than(&elsewhere.clone().forged(|life| life.revision = 20)));
     assert_eq!(settings::amend(&jobs, &elsewhere, |_| ()), None, "a rival change");
 }
 

@@ -36,7 +36,7 @@ pub(super) fn tick(jobs: &Arc<Jobs>) {
 /// Keeps the settings in `seen`, if the same command still works with them.
 pub(super) fn pass(jobs: &Jobs, seen: &JobRecord) {
     let key = |it: &JobRecord| {
-        (it.restarts, it.main_pid, it.service.as_ref().map(|it| it.history.version))
+        (it.restarts(), it.main_pid(), it.service.as_ref().map(|it| it.history.version))
     };
     if let Some(now) =
         jobs.cluster.job(seen.job).filter(|it| key(it) == key(seen) && is_passing(it))

@@ -15,7 +15,8 @@ impl Users for Arc<Jobs> {
 
     fn fail(&self, run: Instance, why: String) {
         let record = self.cluster.job(run.job).filter(|it| {
-            (it.home, it.restarts, it.state) == (self.node.own(), run.restarts, JobState::Running)
+            (it.home, it.restarts(), it.state())
+                == (self.node.own(), run.restarts, JobState::Running)
         });
         if let Some(record) = record.filter(|it| !it.is_in_maintenance()) {
             let jobs = self.clone();

@@ -82,7 +82,7 @@ impl Trace<'_> {
 
     fn has_ended(&self, job: u32) -> bool {
         self.cluster.job(job).is_none_or(|record| {
-            record.state.is_over() || !self.slots.contains(&record.home) && !record.runs_again()
+            record.state().is_over() || !self.slots.contains(&record.home) && !record.runs_again()
         })
     }
 

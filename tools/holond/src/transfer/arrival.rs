@@ -16,7 +16,7 @@ use std::os::unix::fs::DirBuilderExt;
 
 pub(crate) fn arrival(record: &JobRecord) -> Arrival {
     Arrival {
-        command: (record.state == JobState::Running).then_some(record.main_pid.cast_signed()),
+        command: (record.state() == JobState::Running).then_some(record.main_pid().cast_signed()),
     }
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn portable_view(
 /// Kills the arriving run `run` of a job, or returns the record that shows that it has begun.
 pub(crate) fn abandon(it: &Transfers, job: u32, run: u32) -> Result<Option<JobRecord>, ApiError> {
     let _deciding = it.deciding.lock();
-    if let Some(later) = it.cluster.job(job).filter(|known| known.restarts >= run) {
+    if let Some(later) = it.cluster.job(job).filter(|known| known.restarts() >= run) {
         return Ok(Some(later));
     }
     let failed = |error| ApiError::new(Code::Failure, format!("cannot stop job {job}"), error);

@@ -82,11 +82,11 @@ pub(crate) fn again(
 fn of_record(it: &Transfers, job: u32, takes_files: bool) -> Result<Candidate, Blocked> {
     let refuse = |why: &str| Blocked::new(Cause::Job, why);
     let runs = |state| matches!(state, JobState::Running | JobState::Finishing);
-    let record = it.cluster.job(job).filter(|r| r.home == it.node.own() && runs(r.state));
+    let record = it.cluster.job(job).filter(|r| r.home == it.node.own() && runs(r.state()));
     let Some((mut record, init)) = record.zip(it.jobs.inits.get(job)) else {
         return Err(refuse(&format!("it is not running on {}", it.node.name())));
     };
-    if record.is_in_maintenance() && record.main_pid == 0 {
+    if record.is_in_maintenance() && record.main_pid() == 0 {
         return Err(refuse("it is in maintenance without its command; start or stop the service"));
     }
     if record.uses_home_disk() {
@@ -148,7 +148,7 @@ fn has_no_client(it: &Transfers, job: &JobRecord, init: &InitHandle) -> Result<(
         let rows = inventory::rows_of(&it.jobs, init.instance);
         rows.iter().any(|row| row.parent == 0 && row.command.contains(" --supervise-login"))
     };
-    match job.state {
+    match job.state() {
         state if job.is_login && (state == JobState::Running || is_logged_in()) => {
             Err("its user is still logged in")
         }
@@ -246,7 +246,7 @@ pub(crate) fn root_process(it: &Transfers, job: &Candidate) -> Result<Option<Pro
     }
     let mut rows = inventory::rows_of(&it.jobs, job.init.instance);
     rows.retain(|row| row.parent == 0 && row.state != ProcessState::Zombie);
-    Ok(rows.iter().map(|row| row.id).min_by_key(|id| (id.pid != job.record.main_pid, *id)))
+    Ok(rows.iter().map(|row| row.id).min_by_key(|id| (id.pid != job.record.main_pid(), *id)))
 }
 
 #[cfg(test)]

@@ -119,7 +119,7 @@ fn bring_home(it: &Transfers, job: u32, requester: u32) -> Option<String> {
 
 /// Handles [`Vacate`].
 pub(super) fn vacate(it: &Transfers, record: JobRecord) -> bool {
-    let (job, restarts) = (record.job, record.restarts);
+    let (job, restarts) = (record.job, record.restarts());
     merge::take(&it.cluster, vec![record]);
     // This waits for an init that is being created. No later one is, now that the record is known.
     let is_in_use = it.jobs.inits.with(job, |slot| slot.get().is_some_and(|init| !init.is_empty()));

@@ -12,7 +12,8 @@ pub(crate) use state::State;
 use super::check::PATIENCE;
 use super::Transfers;
 use crate::attach::reattach;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::life::Event;
+use crate::cluster::record::JobRecord;
 use crate::host::tasks;
 use crate::job::init_handle::InitHandle;
 use crate::job::stdio::{self, fd_store};
@@ -71,7 +72,9 @@ pub(crate) fn restore(
     init: &InitHandle,
     state: Option<&State>,
 ) -> Result<()> {
-    create(it, &JobRecord { state: JobState::Running, ..record.clone() }, init)?;
+    let mut running = record.clone();
+    running.note(Event::Started { pid: 0 });
+    create(it, &running, init)?;
     let Some(state) = state.cloned() else { return Ok(()) };
     receive(it, &SetTerminal { job: record.job, state, has_client: false })
 }
@@ -113,7 +116,7 @@ pub(crate) fn serve(it: &Transfers, record: &JobRecord) {
 pub(crate) fn remove_stale(it: &Transfers) {
     let own = it.node.own();
     let is_stale = |record: JobRecord| {
-        let is_coming = record.moving_to == Some(own) && !record.state.is_over();
+        let is_coming = record.moving_to == Some(own) && !record.state().is_over();
         record.is_portable() && record.home != own && !is_coming
     };
     for job in it.jobs.sessions.left_jobs() {

@@ -152,13 +152,13 @@ impl Named {
     pub(super) fn users(&self, cluster: &Cluster) -> Vec<u32> {
         let state = cluster.state();
         let alive =
-            state.jobs.all().filter(|it| !it.state.is_over() || it.state == JobState::Fenced);
+            state.jobs.all().filter(|it| !it.state().is_over() || it.state() == JobState::Fenced);
         alive.filter(|it| it.volumes().contains(&self.name)).map(|it| it.job).collect()
     }
 
     /// A service that has the volume, and has not been stopped.
     pub(super) fn active_user(&self, cluster: &Cluster) -> Option<u32> {
-        let is_idle = |it: JobRecord| it.is_stopped() && it.state == JobState::Fenced;
+        let is_idle = |it: JobRecord| it.is_stopped() && it.state() == JobState::Fenced;
         self.users(cluster).into_iter().find(|job| !cluster.job(*job).is_some_and(is_idle))
     }
 

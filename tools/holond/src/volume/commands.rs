@@ -349,7 +349,7 @@ impl Command<'_> {
         // A failed owner is fenced by its lease, and the new epoch and secret bar its writes.
         if volume.node == slot && self.is_alive(slot) {
             let is_running =
-                |job: &u32| self.cluster.job(*job).is_some_and(|it| it.state != JobState::Fenced);
+                |job: &u32| self.cluster.job(*job).is_some_and(|it| it.state() != JobState::Fenced);
             if let Some(job) = named.users(self.cluster).into_iter().find(is_running) {
                 bail!("job {job} uses it on {old}; move that with `clusterctl job move`");
             }

@@ -134,7 +134,7 @@ fn finish_previous<'a>(
     let uncommitted = job.checkpoints.last.as_ref().filter(is_open);
     match (stream::abandoned(job, work.live.as_ref()), uncommitted) {
         // A new checkpoint ends the stream too, but may reuse a number that a witness has noted.
-        (Some(stream), _) if stream.run == job.restarts => match end_of_stream(cluster, job) {
+        (Some(stream), _) if stream.run == job.restarts() => match end_of_stream(cluster, job) {
             Ok(last) => return close_stream(cluster, job, last).map(Cow::Owned),
             Err(error) => log::info!("job {}: cannot close its stream: {error:#}", job.job),
         },
@@ -197,7 +197,7 @@ fn in_stream(
 
 /// A move sends a copy of the record to the new home, which would miss a change.
 fn is_same_run(now: &JobRecord, job: &JobRecord) -> bool {
-    (&now.started, now.restarts, now.moving_to) == (&job.started, job.restarts, None)
+    (&now.started, now.restarts(), now.moving_to) == (&job.started, job.restarts(), None)
         && now.can_be_saved()
 }
 
@@ -325,7 +325,7 @@ fn publish_then(
         let mut state = cluster.state();
         state.jobs.get(job.job).filter(|now| is_same_run(now, job))?;
         let set = |now: &mut JobRecord| {
-            let empty = Stream::empty(job.restarts, stored.number);
+            let empty = Stream::empty(job.restarts(), stored.number);
             now.checkpoints.stream = opened.or(now.checkpoints.stream.and(Some(empty)));
             now.checkpoints.last = Some(stored.clone());
             if stored.is_committed {

@@ -251,7 +251,10 @@ fn transfer(
     let source = File::open(disk::path(&cluster.node, job, file))?;
     check_readable(cluster, to, &source, stored)?;
     let put = |offset: u64, blob: &[u8]| {
-        ensure!(cluster.job(job).is_none_or(|it| it.state != JobState::Ended), "the job has ended");
+        ensure!(
+            cluster.job(job).is_none_or(|it| it.state() != JobState::Ended),
+            "the job has ended"
+        );
         let (done, all) = ((offset - start) >> 20, (end - start) >> 20);
         progress(format!("copying the checkpoint to {name}: {done} of {all} MiB"));
         let part = WriteReplica { job, file, start, end, offset };

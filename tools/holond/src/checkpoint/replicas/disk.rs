@@ -45,7 +45,7 @@ pub(crate) fn list(node: &Node) -> Vec<(u32, FileId, Duration)> {
 pub(super) fn is_garbage(job: Option<&JobRecord>, own: u32, file: FileId, idle: Duration) -> bool {
     let is_abandoned = idle > TRANSIT_TIME;
     let Some(job) = job else { return is_abandoned };
-    if matches!(job.state, JobState::Ended | JobState::Lost) && !job.keeps_checkpoint() {
+    if matches!(job.state(), JobState::Ended | JobState::Lost) && !job.keeps_checkpoint() {
         return true;
     }
     let Some(last) = &job.checkpoints.last else { return is_abandoned };

@@ -44,13 +44,13 @@ fn runs_here(it: &Checkpoints, record: &JobRecord) -> bool {
 /// The record of a job that runs at this home, even if its command has exited.
 pub(crate) fn running(it: &Checkpoints, job: u32) -> Result<JobRecord, Blocked> {
     let has_processes = |record: &JobRecord| {
-        record.state == JobState::Running
+        record.state() == JobState::Running
             || it.jobs.inits.get(job).is_some_and(|init| !init.is_empty())
     };
     let why = match it.cluster.job(job) {
         Some(record) if runs_here(it, &record) && has_processes(&record) => return Ok(record),
         Some(record) if record.moving_to.is_some() => "its home is moving".into(),
-        Some(record) if record.state == JobState::Finishing => "it is ending".into(),
+        Some(record) if record.state() == JobState::Finishing => "it is ending".into(),
         _ => format!("it is not running on {}", it.node.name()),
     };
     Err(Blocked::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")))

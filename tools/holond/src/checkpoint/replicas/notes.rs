@@ -120,7 +120,7 @@ pub(super) fn seal(node: &Node, job: u32, stream: Stream) -> Result<Option<Notes
 
 /// Whether no takeover can ask for the notes of the stream with this run and base any more.
 fn is_garbage(job: &JobRecord, notes: (u32, u64)) -> bool {
-    if matches!(job.state, JobState::Ended | JobState::Lost) && !job.keeps_checkpoint() {
+    if matches!(job.state(), JobState::Ended | JobState::Lost) && !job.keeps_checkpoint() {
         return true;
     }
     // A job that has never had a stream may have the notes of failed attempts.

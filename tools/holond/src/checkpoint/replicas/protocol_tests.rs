@@ -16,6 +16,7 @@ use crate::cluster::record::checkpoints::{FileId, LogMark, Stored};
 use crate::cluster::record::files::Location;
 use crate::cluster::record::fit::tests::set;
 use crate::cluster::record::fit::SavedCpu;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ResumeJob, Resumption, TakeOver};
@@ -259,7 +260,7 @@ fn a_later_checkpoint_of_a_tandem_job_shows_that_its_file_is_committed() {
 fn the_last_output_waits_until_a_majority_knows_of_the_exit() {
     let nodes = Nodes::new();
     nodes.change_everywhere(|it| it.checkpoints.hold_output = true);
-    nodes.cluster(0).state().jobs.change(JOB, |it| it.state = JobState::Finishing);
+    nodes.cluster(0).state().jobs.change(JOB, |it| it.forge().state = JobState::Finishing);
     assert!(nodes.job(0).runs_again(), "only its home has the end of its log");
     nodes.lost.lock().extend([(1, "AppendLog"), (2, "AppendLog")]);
     assert!(!held::release_rest(&nodes.all[0].jobs, JOB) && nodes.job(0).holds_output());
@@ -272,32 +273,34 @@ fn the_last_output_waits_until_a_majority_knows_of_the_exit() {
 fn a_job_that_survives_its_command_is_restartable_until_a_majority_knows_of_its_end() {
     let mut nodes = Nodes::new();
     nodes.change_everywhere(|it| {
-        (it.state, it.status) = (JobState::Finishing, Some(7));
+        (it.forge().state, it.forge().status) = (JobState::Finishing, Some(7));
         it.checkpoints.surviving_run = Some(0);
     });
     nodes.store(b"1").expect("stored");
-    assert_eq!(nodes.job(2).when_lost(), JobState::Fenced);
-    assert!(!JobRecord { restarts: 1, ..nodes.job(2) }.runs_again(), "no node fences that run");
+    assert!(nodes.job(2).runs_again());
+    assert!(!nodes.job(2).in_run(1).runs_again(), "no node fences that run");
 
     nodes.lost.lock().extend([(1, "AppendLog"), (2, "AppendLog")]);
     end::finish_if_empty(&nodes.all[0].jobs, JOB);
-    assert_eq!(nodes.job(0).state, JobState::Finishing);
-    let pid = nodes.job(0).main_pid;
+    assert_eq!(nodes.job(0).state(), JobState::Finishing);
+    let pid = nodes.job(0).main_pid();
     assert!(nodes.cluster(0).state().jobs.run_is_replaced(0, JOB, pid).is_none());
 
     nodes.lost.lock().pop();
     end::finish_if_empty(&nodes.all[0].jobs, JOB);
-    assert_eq!((nodes.job(0).state, nodes.job(0).status), (JobState::Ended, Some(7)));
+    assert_eq!((nodes.job(0).state(), nodes.job(0).status()), (JobState::Ended, Some(7)));
     assert!(!nodes.job(2).runs_again());
 }
 
 #[test]
 fn an_exit_is_reported_only_when_no_node_would_restart_the_job() {
     let nodes = Nodes::new();
-    nodes.change_everywhere(|it| (it.state, it.files) = (JobState::Running, Location::Portable));
+    nodes.change_everywhere(|it| {
+        (it.forge().state, it.files) = (JobState::Running, Location::Portable)
+    });
     let (jobs, config) = (&nodes.all[0].jobs, &nodes.all[0].node.config);
     nodes.lost.lock().extend([(1, "AppendLog"), (2, "AppendLog")]);
-    end::main_ended(jobs, JOB, nodes.job(0).main_pid, 0);
+    end::main_ended(jobs, JOB, nodes.job(0).main_pid(), 0);
     let row = nodes.job(0).row(config, 0);
     assert_eq!((&*row.state, row.status), ("running", None));
 
@@ -315,14 +318,14 @@ fn a_kill_is_reported_only_when_a_majority_knows_of_it() {
     for state in [JobState::Starting, JobState::Fenced] {
         let mut nodes = Nodes::new();
         nodes.store(b"1").expect("stored");
-        nodes.change_everywhere(|it| it.state = state);
+        nodes.change_everywhere(|it| it.forge().state = state);
         nodes.lost.lock().extend([(1, "AppendLog"), (2, "AppendLog")]);
         end::killed(&nodes.all[0].jobs, JOB);
         assert!(nodes.job(0).is_unconfirmed() && nodes.files_after_sweep(0) == 1);
         nodes.lost.lock().pop();
         end::finish_jobs(&nodes.all[0].jobs);
         assert!(!nodes.job(0).is_unconfirmed() && nodes.files_after_sweep(0) == 0);
-        assert_eq!(nodes.job(2).state, JobState::Ended);
+        assert_eq!(nodes.job(2).state(), JobState::Ended);
     }
 }
 
@@ -331,15 +334,17 @@ fn the_checkpoint_outlasts_results_that_are_not_safe() {
     let mut nodes = Nodes::new();
     nodes.store(b"1").expect("stored");
     nodes.change_everywhere(|it| {
-        (it.state, it.status, it.files) = (JobState::Finishing, Some(0), Location::Portable);
-        it.ending.sync_error = Some((0, "Input/output error".into()));
+        (it.forge().state, it.forge().status, it.files) =
+            (JobState::Finishing, Some(0), Location::Portable);
+        it.forge().ending.sync_error = Some((0, "Input/output error".into()));
     });
     end::finish_if_empty(&nodes.all[0].jobs, JOB);
     assert!(nodes.job(0).can_be_revived() && nodes.files_after_sweep(0) == 1);
 
     for (copy_on, files) in [(Some(2), 1), (None, 0)] {
         let carried = Carried { copy_on, ..Carried::new("/work".as_ref(), 0, false) };
-        let change = |it: &mut JobRecord| (it.state, it.carried) = (JobState::Ended, vec![carried]);
+        let change =
+            |it: &mut JobRecord| (it.forge().state, it.carried) = (JobState::Ended, vec![carried]);
         nodes.cluster(0).state().jobs.change(JOB, change);
         assert_eq!(nodes.files_after_sweep(0), files);
         assert_eq!(nodes.job(0).checkpoints.holders().len(), 2 * files);
@@ -350,14 +355,14 @@ fn the_checkpoint_outlasts_results_that_are_not_safe() {
 fn a_job_whose_last_process_was_lost_does_not_end() {
     let mut nodes = Nodes::new();
     nodes.change_everywhere(|it| {
-        (it.state, it.status) = (JobState::Finishing, Some(0));
+        (it.forge().state, it.forge().status) = (JobState::Finishing, Some(0));
         it.checkpoints.surviving_run = Some(0);
     });
     nodes.store(b"1").expect("stored");
     nodes.all[0].jobs.lost().insert((JOB, 18));
     end::finish_if_empty(&nodes.all[0].jobs, JOB);
     let job = nodes.job(0);
-    assert!(job.state != JobState::Ended && job.checkpoints.emptied_run.is_none());
+    assert!(job.state() != JobState::Ended && job.checkpoints.emptied_run.is_none());
 }
 
 #[test]
@@ -394,7 +399,7 @@ fn garbage_is_bounded_and_goes_with_the_job() {
         assert_eq!(nodes.files_after_sweep(0), 1);
     }
     for (state, files) in [(JobState::Fenced, 1), (JobState::Lost, 1), (JobState::Ended, 0)] {
-        nodes.cluster(0).state().jobs.change(JOB, |it| it.state = state);
+        nodes.cluster(0).state().jobs.change(JOB, |it| it.forge().state = state);
         assert_eq!(nodes.files_after_sweep(0), files);
     }
 }
@@ -440,7 +445,7 @@ fn a_job_whose_replica_is_damaged_waits_for_its_home() {
     assert!(nodes.resume(1).is_err(), "its home is up");
     nodes.damage(1, &stored);
     assert!(matches!(nodes.recover(2), Err(Missing::ForNow(_))));
-    assert_eq!((nodes.resume(1), nodes.job(1).restarts), (Ok(Resumption::Unable), 0));
+    assert_eq!((nodes.resume(1), nodes.job(1).restarts()), (Ok(Resumption::Unable), 0));
 }
 
 #[test]
@@ -458,9 +463,9 @@ fn a_rollback_without_an_intact_copy_leaves_the_job_running() {
 fn a_job_without_a_checkpoint_is_not_started_again() {
     let nodes = Nodes::new();
     nodes.power_off(0);
-    let record = JobRecord { home: 1, restarts: 1, ..nodes.job(1) };
+    let record = JobRecord { home: 1, ..nodes.job(1) }.in_run(1);
     nodes.cluster(1).call(1, &TakeOver { record }, ACTION_TIME).expect("decided");
-    assert_eq!((nodes.job(1).state, nodes.job(1).restarts), (JobState::Lost, 0));
+    assert_eq!((nodes.job(1).state(), nodes.job(1).restarts()), (JobState::Lost, 0));
 }
 
 #[test]
@@ -469,7 +474,7 @@ fn restores_from_one_checkpoint_are_limited() {
     let last = Stored { restores: RESTORES_MAX, ..nodes.store(b"state").expect("stored") };
     nodes.cluster(1).state().jobs.change(JOB, |it| it.checkpoints.last = Some(last));
     nodes.power_off(0);
-    assert_eq!((nodes.resume(1), nodes.job(1).state), (Ok(Resumption::Settled), JobState::Lost));
+    assert_eq!((nodes.resume(1), nodes.job(1).state()), (Ok(Resumption::Settled), JobState::Lost));
     evidence::require_stopped(nodes.cluster(1), &nodes.job(1)).expect("it was fenced");
 }
 
@@ -477,7 +482,7 @@ fn restores_from_one_checkpoint_are_limited() {
 fn a_lost_job_is_restored_only_when_its_home_has_stopped_it() {
     let mut nodes = Nodes::new();
     nodes.store(b"state").expect("stored");
-    let lost = JobRecord { state: JobState::Lost, revision: 99, ..nodes.job(0) };
+    let lost = nodes.job(0).in_state(JobState::Lost).forged(|life| life.revision = 99);
     nodes.cluster(1).state().jobs.merge(lost.clone());
     let refusal = || {
         let reply = nodes.cluster(1).call(1, &ROLL_BACK, ACTION_TIME);
@@ -496,7 +501,7 @@ fn a_job_survives_the_loss_of_either_node_of_a_move() {
         let nodes = Nodes::moving();
         assert!(!nodes.close_move(), "the old home runs it");
         if failed == 1 {
-            nodes.change_everywhere(|it| it.state = it.when_lost());
+            nodes.change_everywhere(|it| assert!(it.note(Event::Abandoned)));
             nodes.lost.lock().push((1, ""));
             assert!(!nodes.close_move(), "the target is only silent");
         }
@@ -511,8 +516,8 @@ fn a_job_survives_the_loss_of_either_node_of_a_move() {
 #[test]
 fn a_job_that_has_arrived_is_not_restarted() {
     let nodes = Nodes::moving();
-    let arrived = JobRecord { home: 1, restarts: 1, moving_to: None, ..nodes.job(1) };
-    nodes.change_everywhere(|it| it.state = JobState::Fenced);
+    let arrived = JobRecord { home: 1, moving_to: None, ..nodes.job(1) }.in_run(1);
+    nodes.change_everywhere(|it| it.forge().state = JobState::Fenced);
     nodes.cluster(1).state().jobs.merge(arrived.clone());
     assert!(!nodes.close_move());
     assert_eq!(nodes.job(2), arrived);
@@ -536,7 +541,7 @@ fn after_a_takeover_neither_a_rival_nor_the_old_home_succeeds() {
     let mut nodes = Nodes::new();
     let last = nodes.store(b"state").expect("stored");
     nodes.power_off(0);
-    let [first, rival] = [1, 2].map(|slot| resume::next_run(&nodes.job(1), last.clone(), slot));
+    let [first, rival] = [1, 2].map(|slot| nodes.job(1).next_run(slot, Some(last.clone())));
     failure::claim(&nodes.all[1].jobs, &first).expect("accepted");
     failure::claim(&nodes.all[2].jobs, &rival).expect_err("the run is taken");
     nodes.store(b"later").expect_err("the others have a later run");

@@ -35,7 +35,7 @@ pub(super) fn take_due(it: &Checkpoints) -> Vec<JobRecord> {
         let state = it.cluster.state();
         let is_stranded = |job: &&JobRecord| {
             job.checkpoints.tandem
-                && job.state == JobState::Running
+                && job.state() == JobState::Running
                 && state.down_since.contains_key(&job.home)
                 && job.checkpoints.holders().contains(&it.node.own())
         };

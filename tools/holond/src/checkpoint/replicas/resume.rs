@@ -6,8 +6,9 @@ use super::{disk, keeper, seed, stream};
 use crate::checkpoint::restore::{self, processes::is_misfit};
 use crate::checkpoint::Checkpoints;
 use crate::cluster::failover::{evidence, takeover};
-use crate::cluster::record::checkpoints::{Restored, Stored};
+use crate::cluster::record::checkpoints::Stored;
 use crate::cluster::record::fit::Demand;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, Resumption};
 use crate::cluster::Cluster;
@@ -31,33 +32,9 @@ fn refuse(why: impl std::fmt::Display) -> ApiError {
     ApiError::new(Code::Refused, "", why)
 }
 
-/// The record of the run that continues a job on the node `own`, which has a copy of `last`.
-pub(super) fn next_run(before: &JobRecord, mut last: Stored, own: u32) -> JobRecord {
-    // The target of an interrupted move may have used the next number.
-    let run = before.restarts + 1 + u32::from(before.moving_to.is_some());
-    let mut record = JobRecord {
-        home: own,
-        restarts: run,
-        revision: before.revision + 1,
-        state: JobState::Starting,
-        main_pid: 0,
-        status: None,
-        ended: None,
-        moving_to: None,
-        files: before.files.at_rest(),
-        both_fence: false,
-        taken_over: Some(now_rfc3339()),
-        oom_kills: Vec::new(),
-        ..before.clone()
-    };
-    if !last.holders.contains(&own) {
-        last.holders.push(own);
-    }
-    record.checkpoints.restored =
-        Some(Restored { run, number: last.number, log_len: last.log_len });
-    record.checkpoints.last = Some(last);
-    record.checkpoints.final_log = None;
-    record
+/// The record of the run that continues a job on this node, which has a copy of `last`.
+fn restored_here(it: &Checkpoints, before: &JobRecord, last: Stored) -> JobRecord {
+    JobRecord { taken_over: Some(now_rfc3339()), ..before.next_run(it.node.own(), Some(last)) }
 }
 
 /// Continues a job here, if a majority confirms that its run number `lost` is dead.
@@ -108,7 +85,7 @@ pub(super) fn take_over(
     }
     last.restores += 1;
     before.checkpoints.stream = sealed.stream;
-    let record = next_run(&before, last, it.node.own());
+    let record = restored_here(it, &before, last);
     failure::claim(&it.jobs, &record)?;
     let (started, chain) =
         seed::during(&it.cluster, &record, &reader, || start(it, &reader, &record, progress));
@@ -151,7 +128,7 @@ fn note_refusal(it: &Checkpoints, job: u32, why: String) {
 /// Whether a job has ended, but the only copy of some of its results is on a node that is down.
 fn has_lost_results(cluster: &Cluster, record: &JobRecord) -> bool {
     let is_gone = |slot| !cluster.all_up().contains(&slot);
-    record.state == JobState::Ended
+    record.state() == JobState::Ended
         && record.carried.iter().any(|it| it.copy_on.is_some_and(is_gone))
 }
 
@@ -163,7 +140,7 @@ pub(super) fn roll_back(
     progress: Progress<'_>,
 ) -> Result<Stored, ApiError> {
     let is_over = |record: &JobRecord| {
-        record.state == JobState::Lost || has_lost_results(&it.cluster, record)
+        record.state() == JobState::Lost || has_lost_results(&it.cluster, record)
     };
     let current = || match it.cluster.job(job).filter(is_over) {
         Some(lost) => Ok(lost),
@@ -175,10 +152,10 @@ pub(super) fn roll_back(
             .fix("`clusterctl checkpoint JOB` and `run --checkpoint-every` store one")
     };
     before.checkpoints.last.as_ref().ok_or_else(has_none)?;
-    if before.state == JobState::Lost {
+    if before.state() == JobState::Lost {
         evidence::require_stopped(&it.cluster, &before)?;
     }
-    let is_lost = before.state.is_over();
+    let is_lost = before.state().is_over();
     if is_lost {
         periodic::admit_again(&it.jobs, &before).map_err(|error| error.with_code(Code::Refused))?;
     }
@@ -192,21 +169,25 @@ pub(super) fn roll_back(
     }
     let changed = || refuse("it has changed in the meantime").fix("try again");
     let (own, mut now) = (it.node.own(), current()?);
-    if (now.restarts, now.state) != (before.restarts, before.state) {
+    if (now.restarts(), now.state()) != (before.restarts(), before.state()) {
         return Err(changed());
     }
     if !is_lost {
         progress("ending its processes".into());
         // From here on, the exit of the command does not end the job.
-        now =
-            it.cluster.state().jobs.run_is_replaced(own, job, now.main_pid).ok_or_else(changed)?;
+        now = it
+            .cluster
+            .state()
+            .jobs
+            .run_is_replaced(own, job, now.main_pid())
+            .ok_or_else(changed)?;
         ports::reset_when_killed(&it.transfers, job);
         let note = Some("it was rolled back".into());
         let farewell = SessionOutput::Exited { status: EXIT_NODE_LOST, note, again: true };
         it.jobs.sessions.release_terminal(&it.jobs, job, Some(farewell));
     }
     now.checkpoints.stream = sealed.stream;
-    let record = next_run(&now, Stored { restores: 0, ..last.clone() }, own);
+    let record = restored_here(it, &now, Stored { restores: 0, ..last.clone() });
     failure::claim(&it.jobs, &record).map_err(|error| abandon(it, &record, error))?;
     start(it, &reader, &record, progress).map(|()| last)
 }
@@ -225,7 +206,7 @@ fn start(
 
 /// Ends what is left of the job on the other nodes, whose namespaces cannot serve the new run.
 fn end_earlier_runs(it: &Checkpoints, record: &JobRecord) -> Result<(), ApiError> {
-    let request = ForgetJob { job: record.job, restarts: record.restarts - 1 };
+    let request = ForgetJob { job: record.job, restarts: record.restarts() - 1 };
     for (slot, reply) in it.cluster.call_each(&it.cluster.all_up(), &request, ACTION_TIME) {
         // A process on a silent node cannot reach the job's files without the old run's init.
         if let Err(CallError::Refused(error)) = reply {
@@ -243,12 +224,13 @@ fn abandon(it: &Checkpoints, record: &JobRecord, error: ApiError) -> ApiError {
     // The dynamic linker can be checked only in the restored memory. The job is not at fault.
     if is_misfit(&error) {
         it.cluster.change_job(job, |now| {
-            let is_same_run = now.restarts == record.restarts;
+            let is_same_run = now.restarts() == record.restarts();
             if let Some(last) = now.checkpoints.last.as_mut().filter(|_| is_same_run) {
                 last.restores = last.restores.saturating_sub(1);
             }
         });
     }
-    end::over(&it.jobs, job, record.when_lost(), Some("its restore has failed".into()));
+    let reason = Some("its restore has failed".into());
+    end::handle(&it.jobs, (job, record.restarts()), Event::Abandoned, reason);
     error.fix(format!("its checkpoint is kept; see `clusterctl job show {job}`"))
 }

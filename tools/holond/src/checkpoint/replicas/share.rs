@@ -45,7 +45,7 @@ impl Bounded {
     /// Creates the file for a job's next checkpoint.
     pub(crate) fn create(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<(FileId, Self)> {
         let nonce = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
-        let file = FileId { run: job.restarts, first: job.checkpoints.number() + 1, nonce };
+        let file = FileId { run: job.restarts(), first: job.checkpoints.number() + 1, nonce };
         let output = Output::open(&cluster.node, job.job, file, 0)?;
         Ok((file, Self { cluster: cluster.clone(), job: job.job, output }))
     }

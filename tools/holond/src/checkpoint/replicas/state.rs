@@ -103,7 +103,7 @@ impl Work {
 
     /// Starts afresh if `record` is of another run than before.
     pub(super) fn follow(&mut self, record: &JobRecord) {
-        let run = (record.started.clone(), record.restarts);
+        let run = (record.started.clone(), record.restarts());
         if self.run == run {
             return;
         }

@@ -62,7 +62,7 @@ pub(super) fn open(cluster: &Arc<Cluster>, job: &JobRecord, base: &Stored) -> Op
     }
     let nonce = jiff::Timestamp::now().as_microsecond();
     let stream =
-        Stream { run: job.restarts, base: base.number, is_closed: false, nonce, witnesses };
+        Stream { run: job.restarts(), base: base.number, is_closed: false, nonce, witnesses };
     let request = OpenStream { job: job.job, stream, base: base.clone() };
     for (slot, reply) in cluster.call_each(&witnesses, &request, ACTION_TIME) {
         let name = cluster.node.config.name(slot);

@@ -79,7 +79,7 @@ pub(crate) fn check_for_older_node(
     job: &JobRecord,
 ) -> Result<()> {
     let draft = writer.draft()?;
-    let processes = Processes::with_connections(&draft, job.job, Some(job.main_pid))?;
+    let processes = Processes::with_connections(&draft, job.job, Some(job.main_pid()))?;
     ensure!(
         !processes
             .images

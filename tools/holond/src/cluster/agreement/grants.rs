@@ -10,12 +10,12 @@ use holon_cluster_state::{Claim, Entry, Grant, Outcome, Position, JOB_NUMBER_MAX
 use std::sync::Arc;
 
 pub(crate) fn position(record: &JobRecord) -> Position {
-    let JobRecord { restarts: run, revision, home, .. } = *record;
+    let (run, revision, home) = (record.restarts(), record.revision(), record.home);
     Position { started: record.started.clone(), run, revision, home }
 }
 
 pub(crate) fn has_ended(record: &JobRecord) -> bool {
-    matches!(record.state, JobState::Ended | JobState::Lost)
+    matches!(record.state(), JobState::Ended | JobState::Lost)
 }
 
 /// Whether a job may get another run.
@@ -58,7 +58,7 @@ pub(crate) fn seems_revoked(cluster: &Cluster, record: &JobRecord) -> bool {
 
 fn shows_end(grant: &Grant, record: &JobRecord) -> bool {
     decode(grant).is_some_and(|it| {
-        it.started == record.started && it.state == JobState::Ended && !it.keeps_checkpoint()
+        it.started == record.started && it.state() == JobState::Ended && !it.keeps_checkpoint()
     })
 }
 
@@ -109,8 +109,8 @@ pub(crate) fn basis(cluster: &Cluster, record: &JobRecord) -> Position {
 /// Whether a claim of this record must not create a grant. That holds for a service, unless it has
 /// none and is new, or runs and cannot have been forgotten: a forced membership can lose a grant.
 fn needs_grant(cluster: &Cluster, record: &JobRecord) -> bool {
-    let had_one = record.live_service().map(|service| match record.state {
-        JobState::Starting => record.restarts > 0 || service.ending_run.is_some(),
+    let had_one = record.live_service().map(|service| match record.state() {
+        JobState::Starting => record.restarts() > 0 || service.ending_run.is_some(),
         JobState::Running => cluster.state().jobs.may_have_forgotten(record),
         _ => true,
     });
@@ -151,13 +151,13 @@ pub(crate) fn claim(cluster: &Cluster, after: Position, record: &JobRecord) -> b
     if store::commit(cluster).is_err() {
         return false;
     }
-    let JobRecord { job, restarts, .. } = *record;
+    let (job, restarts) = (record.job, record.restarts());
     // Another thread of the home may have entered a later revision first.
     let includes_it = |it: Grant| {
         record.home == cluster.node.own()
             && (it.at.home, it.at.run, it.moving_to) == (record.home, restarts, record.moving_to)
             && it.at.started == record.started
-            && it.at.revision >= record.revision
+            && it.at.revision >= record.revision()
             && it.checkpoint >= record.checkpoints.number()
     };
     match enter(cluster, after, record) {
@@ -185,7 +185,7 @@ pub(crate) fn record_changes(cluster: &Cluster, is_leader: bool) -> bool {
             && record.can_be_saved()
             && record.runs_again()
             && grant.is_none_or(|it| {
-                let is_outdated = it.at.run != record.restarts || it.moving_to.is_some();
+                let is_outdated = it.at.run != record.restarts() || it.moving_to.is_some();
                 is_outdated && it.leads_to(&position(record))
             })
     };

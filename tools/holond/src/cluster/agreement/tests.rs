@@ -122,7 +122,7 @@ impl Nodes {
 
     /// Gives all nodes the record of a restartable job in slot 0.
     fn add_job(&self, state: JobState) -> JobRecord {
-        let job = JobRecord { restart: Restart::Exec, state, ..record(JOB, 0) };
+        let job = JobRecord { restart: Restart::Exec, ..record(JOB, 0) }.in_state(state);
         for cluster in self.running.lock().values() {
             cluster.state().jobs.merge(job.clone());
         }
@@ -234,7 +234,7 @@ fn machines_that_were_tried_alone_become_a_cluster() {
 fn one_of_two_rivals_gets_a_run() {
     let nodes = Nodes::new();
     let job = nodes.add_job(JobState::Fenced);
-    let claim = |slot| takeover::claim(&nodes.get(slot), &takeover::next_run(&job, slot)).is_ok();
+    let claim = |slot| takeover::claim(&nodes.get(slot), &job.next_run(slot, None)).is_ok();
     let results = std::thread::scope(|scope| {
         let rival = scope.spawn(|| claim(1));
         BTreeSet::from([claim(2), rival.join().expect("no panic")])
@@ -246,13 +246,13 @@ fn one_of_two_rivals_gets_a_run() {
 fn the_end_of_a_failed_claim_does_not_prove_the_end_of_the_granted_run() {
     let nodes = Nodes::new();
     let (job, loser) = (nodes.add_job(JobState::Fenced), nodes.get(2));
-    takeover::claim(&nodes.get(1), &takeover::next_run(&job, 1)).expect("granted");
+    takeover::claim(&nodes.get(1), &job.next_run(1, None)).expect("granted");
     // The winner's daemon stops, while its module stays connected.
     nodes.running.lock().remove(&1).expect("running").state().up.clear();
-    let failed = JobRecord { state: JobState::Fenced, revision: 9, ..takeover::next_run(&job, 2) };
+    let failed = job.next_run(2, None).in_state(JobState::Fenced).forged(|life| life.revision = 9);
     loser.state().jobs.merge(failed.clone());
     let before = evidence::confirm_gone(&loser, &failed).expect("its own report");
-    assert_eq!(takeover::claim(&loser, &takeover::next_run(&before, 2)), Err(Unclaimed::Contested));
+    assert_eq!(takeover::claim(&loser, &before.next_run(2, None)), Err(Unclaimed::Contested));
 }
 
 #[test]
@@ -264,25 +264,25 @@ fn a_takeover_finds_the_last_checkpoint_in_the_log() {
     let saved = home.state().jobs.change(JOB, |it| it.checkpoints.last = last).expect("known");
     assert!(takeover::is_accepted(&home, &saved));
     nodes.power_off(0);
-    let stale = JobRecord { state: JobState::Fenced, revision: 9, ..job };
+    let stale = job.in_state(JobState::Fenced).forged(|life| life.revision = 9);
     next.state().jobs.merge(stale.clone());
     let before = evidence::confirm_gone(&next, &stale).expect("fenced");
     assert_eq!((before.checkpoints.number(), &*before.command), (4, "true"));
-    takeover::claim(&next, &takeover::next_run(&before, 2)).expect("granted");
+    takeover::claim(&next, &before.next_run(2, None)).expect("granted");
 }
 
 #[test]
 fn a_service_without_a_grant_is_ended_instead_of_restarted() {
     let nodes = Nodes::new();
     let (mut old, node) = (nodes.add_job(JobState::Fenced), nodes.get(0));
-    (old.service, old.revision) = (Some(Box::default()), 1);
+    (old.service, old.forge().revision) = (Some(Box::default()), 1);
     node.state().jobs.merge(old.clone());
-    assert_eq!(takeover::claim(&node, &takeover::next_run(&old, 0)), Err(Unclaimed::Revoked));
+    assert_eq!(takeover::claim(&node, &old.next_run(0, None)), Err(Unclaimed::Revoked));
     assert!(!takeover::is_accepted(&node, &old), "a change must not renew its grant");
     crate::cluster::nodes::load::refresh_loads(&node);
     eventually("its end", || {
         takeover::tick(&node);
-        node.job(JOB).is_some_and(|it| it.state == JobState::Ended)
+        node.job(JOB).is_some_and(|it| it.state() == JobState::Ended)
     });
 }
 
@@ -291,20 +291,20 @@ fn neither_a_late_claim_nor_a_returning_home_renews_the_grant_of_a_service() {
     let nodes = Nodes::new();
     let node = nodes.get(0);
     let old = JobRecord { service: Some(Box::default()), ..record(JOB, 0) };
-    assert!(!grants::claim(&node, grants::position(&old), &takeover::next_run(&old, 0)));
+    assert!(!grants::claim(&node, grants::position(&old), &old.next_run(0, None)));
     for job in 100..400 {
-        node.state().jobs.merge(JobRecord { state: JobState::Ended, ..record(job, 1) });
+        node.state().jobs.merge(record(job, 1).in_state(JobState::Ended));
     }
     assert!(!takeover::is_accepted(&node, &old));
-    assert!(takeover::is_accepted(&node, &JobRecord { state: JobState::Starting, ..old }));
+    assert!(takeover::is_accepted(&node, &old.in_state(JobState::Starting)));
 }
 
 #[test]
 fn a_claim_is_tied_to_its_grant_once_all_nodes_can_apply_that() {
     let nodes = Nodes::new();
     let (node, service) = (nodes.get(0), Some(Box::default()));
-    let old = JobRecord { state: JobState::Starting, service, ..record(JOB, 0) };
-    let (at, next) = (grants::position(&old), takeover::next_run(&old, 0));
+    let old = JobRecord { service, ..record(JOB, 0) }.in_state(JobState::Starting);
+    let (at, next) = (grants::position(&old), old.next_run(0, None));
     let claim_among = |cluster: &Cluster, version: &str| {
         cluster.state().versions.extend([(1, "10".into()), (2, version.into())]);
         grants::renewal(cluster, at.clone(), grants::entry(at.clone(), &next).expect("encoded"))
@@ -326,7 +326,7 @@ fn an_outdated_copy_of_the_log_is_no_proof_of_a_grant() {
     let nodes = Nodes::new();
     let (late, others) = (nodes.get(0), [1, 2].map(|slot| (slot, nodes.get(slot))));
     let service = Some(Box::default());
-    let old = JobRecord { state: JobState::Starting, service, ..record(JOB, 0) };
+    let old = JobRecord { service, ..record(JOB, 0) }.in_state(JobState::Starting);
     assert!(takeover::is_accepted(&late, &old));
     for (slot, other) in &others {
         for (cluster, peer) in [(&late, *slot), (other, 0)] {
@@ -338,7 +338,7 @@ fn an_outdated_copy_of_the_log_is_no_proof_of_a_grant() {
     let forget = || propose(&others[0].1, Entry::Forget { job: JOB, at: at.clone() });
     eventually("the grant to be dropped", || forget().is_ok());
     std::thread::scope(|scope| {
-        let claim = scope.spawn(|| grants::claim(&late, at.clone(), &takeover::next_run(&old, 0)));
+        let claim = scope.spawn(|| grants::claim(&late, at.clone(), &old.next_run(0, None)));
         std::thread::sleep(Duration::from_millis(200));
         for (slot, other) in &others {
             peers::on_peer_up(other, 0);
@@ -354,18 +354,18 @@ fn another_job_needs_a_grant_once_its_end_may_have_been_forgotten() {
     let (old, node) = (nodes.add_job(JobState::Fenced), nodes.get(1));
     assert!(!grants::is_revoked(&node, &old));
     for job in 100..400 {
-        node.state().jobs.merge(JobRecord { state: JobState::Ended, ..record(job, 1) });
+        node.state().jobs.merge(record(job, 1).in_state(JobState::Ended));
     }
-    assert_eq!(takeover::claim(&node, &takeover::next_run(&old, 1)), Err(Unclaimed::Revoked));
+    assert_eq!(takeover::claim(&node, &old.next_run(1, None)), Err(Unclaimed::Revoked));
 }
 
 #[test]
 fn a_higher_revision_from_the_old_home_does_not_undo_an_end() {
     let nodes = Nodes::new();
     let (job, node) = (nodes.add_job(JobState::Fenced), nodes.get(1));
-    let ended = JobRecord { state: JobState::Ended, revision: 1, ..job.clone() };
+    let ended = job.clone().in_state(JobState::Ended).forged(|life| life.revision = 1);
     assert!(takeover::is_accepted(&node, &ended));
-    let old = JobRecord { revision: 5, ..job };
+    let old = job.forged(|life| life.revision = 5);
     node.state().jobs.merge(old.clone());
-    assert_eq!(takeover::claim(&node, &takeover::next_run(&old, 1)), Err(Unclaimed::Revoked));
+    assert_eq!(takeover::claim(&node, &old.next_run(1, None)), Err(Unclaimed::Revoked));
 }

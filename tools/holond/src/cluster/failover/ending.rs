@@ -2,6 +2,7 @@
 
 use super::takeover;
 use crate::cluster::agreement::grants;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::table::store;
@@ -20,21 +21,21 @@ pub(crate) fn confirm(cluster: &Arc<Cluster>, job: u32) -> Option<JobRecord> {
         catch_up(cluster, &seen);
         return None;
     }
-    change_unconfirmed(cluster, &seen, |it| it.ending.unconfirmed_run = None)
+    change_unconfirmed(cluster, &seen, |it| _ = it.note(Event::Confirmed))
 }
 
 /// Whether no takeover can compete with the exit of a command on this home. In a cluster of two,
 /// none begins without the home's consent, so the exit need not wait for the other daemon.
 fn is_unrivalled(cluster: &Cluster, seen: &JobRecord) -> bool {
     let own = cluster.node.own();
-    (seen.home, seen.state) == (own, JobState::Finishing)
+    (seen.home, seen.state()) == (own, JobState::Finishing)
         && !cluster.state().membership.others_may_decide(&[own], &[])
 }
 
 /// A node other than the home may have ended the job without knowing of its last checkpoint, for
 /// which the log refuses that record.
 fn catch_up(cluster: &Arc<Cluster>, seen: &JobRecord) {
-    if !seen.state.is_over() || !cluster.has_quorum() {
+    if !seen.state().is_over() || !cluster.has_quorum() {
         return;
     }
     if let Some(granted) = grants::of(cluster, seen).and_then(|it| grants::adopt(cluster, &it)) {
@@ -51,7 +52,8 @@ fn change_unconfirmed(
     let changed = {
         let jobs = &mut cluster.state().jobs;
         let is_same = |now: &&JobRecord| {
-            (&now.started, now.restarts, now.state) == (&seen.started, seen.restarts, seen.state)
+            (&now.started, now.restarts(), now.state())
+                == (&seen.started, seen.restarts(), seen.state())
         };
         jobs.get(seen.job).filter(is_same).filter(|now| now.is_unconfirmed())?;
         jobs.change(seen.job, change)?
@@ -78,9 +80,9 @@ mod tests {
             for slot in 1..count {
                 cluster.state().peer_up(slot);
             }
-            let mut job = JobRecord { state: JobState::Finishing, ..record(3, 0) };
+            let mut job = record(3, 0).in_state(JobState::Finishing);
             job.restart = Restart::Exec;
-            job.require_confirmation();
+            job.forge().ending.unconfirmed_run = Some(0);
             cluster.state().jobs.merge(job);
             assert_eq!(confirm(&cluster, 3).is_some(), is_confirmed, "{count} nodes");
         }

@@ -5,6 +5,7 @@ use super::lease::{self, eviction, Reach};
 use super::takeover::Unclaimed;
 use crate::cluster::agreement::{self, grants};
 use crate::cluster::nodes::vitals;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{AbandonArrival, ForgetJob, GetJob, UpdateJobs};
 use crate::cluster::table::merge;
@@ -15,9 +16,6 @@ use holon_cluster_state::stream::{may_follow, prevails};
 use holon_cluster_state::{Position, JOB_NUMBER_MAX};
 use std::sync::Arc;
 
-/// Exceeds the number of changes that the target of a move can have made to the record unnoticed.
-const REVISION_LEAD: u32 = 1 << 16;
-
 /// Confirms that the run in this record is dead. Returns its latest record, whose checkpoint cannot
 /// precede the last committed one.
 pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option<JobRecord> {
@@ -26,10 +24,10 @@ pub(crate) fn confirm_gone(cluster: &Arc<Cluster>, record: &JobRecord) -> Option
     let grant = grants::of(cluster, record);
     let granted = grant.as_ref().and_then(|grant| grants::adopt(cluster, grant));
     let known = cluster.job(job).filter(|it| it.started == record.started)?;
-    let run = |it: &JobRecord| (it.restarts, it.home, it.moving_to);
-    let (is_stopped, mut gone) = match known.state {
+    let run = |it: &JobRecord| (it.restarts(), it.home, it.moving_to);
+    let (is_stopped, mut gone) = match known.state() {
         // The target of a move may have begun a run that only it knows of.
-        _ if known.restarts < record.restarts => (false, record.clone()),
+        _ if known.restarts() < record.restarts() => (false, record.clone()),
         JobState::Ended | JobState::Lost => return None,
         _ if run(&known) != run(record) => return None,
         state => (state == JobState::Fenced, known),
@@ -75,9 +73,9 @@ pub(super) fn predecessor(cluster: &Arc<Cluster>, next: &JobRecord) -> Result<Po
     let is_before = |it: &JobRecord| {
         // Since the caller has read it, the job may have ended, or a service been updated.
         let must_be_seen =
-            it.is_service() || it.state == JobState::Ended || it.has_exited_for_good();
-        it.restarts + u32::from(it.moving_to.is_some()) < next.restarts
-            && (!must_be_seen || it.revision < next.revision)
+            it.is_service() || it.state() == JobState::Ended || it.has_exited_for_good();
+        it.restarts() + u32::from(it.moving_to.is_some()) < next.restarts()
+            && (!must_be_seen || it.revision() < next.revision())
     };
     let before = cluster.job(next.job).filter(is_before).ok_or(Unclaimed::Outdated)?;
     let basis = grants::basis(cluster, &before);
@@ -119,12 +117,12 @@ fn has_stopped(
     cluster.call(slot, &UpdateJobs { records: vec![record.clone()] }, QUERY_TIME)?;
     let known = cluster.call(slot, &GetJob { job }, QUERY_TIME)?.record;
     let prevails =
-        |it: &JobRecord| it.is_newer_than(record) || it.home == slot && !it.state.is_over();
+        |it: &JobRecord| it.is_newer_than(record) || it.home == slot && !it.state().is_over();
     if let Some(known) = known.filter(prevails) {
         merge::take(cluster, vec![known]);
         return Ok(false);
     }
-    let restarts = run.max(record.restarts);
+    let restarts = run.max(record.restarts());
     cluster.call(slot, &ForgetJob { job, restarts }, ACTION_TIME).map(|()| true)
 }
 
@@ -133,9 +131,10 @@ fn has_stopped(
 pub(crate) fn close_move(cluster: &Arc<Cluster>, record: &JobRecord, to: u32) -> Option<()> {
     // The old home comes first, because it could otherwise still send the processes.
     let mut closed = confirm_gone(cluster, record)?;
-    let (job, restarts) = (record.job, record.restarts + 1);
+    let (job, restarts) = (record.job, record.restarts() + 1);
     if !can_answer(cluster, to) {
-        let arrived = JobRecord { home: to, restarts, ..closed.clone() };
+        let mut arrived = JobRecord { home: to, ..closed.clone() };
+        arrived.note(Event::Moved);
         closed.checkpoints = confirm_gone(cluster, &arrived)?.checkpoints;
     } else if let Some(later) =
         cluster.call(to, &AbandonArrival { job, restarts }, ACTION_TIME).ok()?
@@ -145,10 +144,7 @@ pub(crate) fn close_move(cluster: &Arc<Cluster>, record: &JobRecord, to: u32) ->
     }
     // It may have been killed meanwhile.
     cluster.job(job).filter(|now| now == record)?;
-    closed.cancel_move();
-    // The target may have stored a record of this run, which has to be superseded.
-    (closed.restarts, closed.state) = (restarts, JobState::Fenced);
-    closed.revision = closed.revision.saturating_add(REVISION_LEAD);
+    closed.note(Event::MoveClosed).then_some(())?;
     merge::take(cluster, vec![closed.clone()]);
     cluster.broadcast(UpdateJobs { records: vec![closed] });
     Some(())
@@ -163,11 +159,11 @@ fn can_answer(cluster: &Cluster, slot: u32) -> bool {
 
 /// Fails unless no node can still be running a lost job.
 pub(crate) fn require_stopped(cluster: &Arc<Cluster>, lost: &JobRecord) -> Result<(), ApiError> {
-    if lost.checkpoints.fenced_run == Some(lost.restarts) {
+    if lost.checkpoints.fenced_run == Some(lost.restarts()) {
         return Ok(());
     }
     let (job, config) = (lost.job, &cluster.node.config);
-    for (slot, restarts) in [lost.home].into_iter().chain(lost.moving_to).zip(lost.restarts..) {
+    for (slot, restarts) in [lost.home].into_iter().chain(lost.moving_to).zip(lost.restarts()..) {
         if config.node(slot).is_none() && cluster.home_down_for(slot).is_some() {
             continue;
         }
@@ -182,8 +178,9 @@ pub(crate) fn require_stopped(cluster: &Arc<Cluster>, lost: &JobRecord) -> Resul
             return Err(unknown(CallError::Down));
         }
         let known = cluster.call(slot, &GetJob { job }, QUERY_TIME).map_err(unknown)?.record;
-        let contradicts =
-            |it: &JobRecord| it.restarts > lost.restarts || it.home == slot && !it.state.is_over();
+        let contradicts = |it: &JobRecord| {
+            it.restarts() > lost.restarts() || it.home == slot && !it.state().is_over()
+        };
         if let Some(known) = known.filter(contradicts) {
             merge::take(cluster, vec![known]);
             let why = format!("it has continued on {name}");

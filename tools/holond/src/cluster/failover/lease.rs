@@ -140,7 +140,7 @@ fn has_voters(cluster: &Cluster, slots: &BTreeSet<u32>) -> bool {
 pub(crate) fn homes_know(cluster: &Arc<Cluster>, next: &BTreeSet<u32>) -> Result<(), u32> {
     let mut homes = BTreeSet::new();
     for record in cluster.state().jobs.all().filter(|it| it.restart == Restart::Exec) {
-        match record.state {
+        match record.state() {
             _ if record.has_exited_for_good() => {}
             JobState::Starting | JobState::Running | JobState::Finishing => {
                 homes.extend([record.home].into_iter().chain(record.moving_to));

@@ -2,7 +2,8 @@
 
 use super::lease::FENCE_TIME;
 use super::takeover::give_up;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::life::Event;
+use crate::cluster::record::JobRecord;
 use crate::cluster::requests::{ForgetJob, GetJob, JobLookup};
 use crate::cluster::table::merge;
 use crate::cluster::Cluster;
@@ -55,13 +56,13 @@ pub(crate) fn doubt(cluster: &Arc<Cluster>, record: JobRecord) {
 /// Whether a home's record is of the job that was asked for, or of one that is running. The record
 /// of a different, ended job means that the home no longer knows this one.
 fn is_answer(record: &JobRecord, known: &JobRecord) -> bool {
-    known.started == record.started || !known.state.is_over()
+    known.started == record.started || !known.state().is_over()
 }
 
 /// Asks a job's home for its record, and ends the job if there is none. Returns false if the home
 /// does not reply.
 fn about(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
-    let (job, restarts) = (record.job, record.restarts);
+    let (job, restarts) = (record.job, record.restarts());
     match cluster.call(record.home, &GetJob { job }, QUERY_TIME) {
         Ok(JobLookup { record: Some(known), .. }) if is_answer(record, &known) => {
             merge::take(cluster, vec![known]);
@@ -73,14 +74,11 @@ fn about(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
                 log::warn!("cannot confirm that job {job} has ended: {error}");
                 return false;
             }
-            let mut given_up = record.clone();
-            given_up.revision += 1;
             // The job has ended if its number was reused, or if its home has dropped the record.
             if other.is_some_and(|other| other.started > record.started)
                 || whole_since.is_some_and(|since| since.as_str() <= record.at_home_since())
             {
-                given_up.state = JobState::Ended;
-                cluster.publish(given_up);
+                cluster.publish_event(record.clone(), Event::Forgotten);
                 cluster.node.note(EventRow {
                     kind: holon_api::EventKind::JobEnded.into(),
                     job: Some(job),
@@ -90,10 +88,8 @@ fn about(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
                 });
                 return true;
             }
-            given_up.status = Some(holon_api::EXIT_NODE_LOST);
             if record.runs_again() {
-                given_up.state = JobState::Fenced;
-                cluster.publish(given_up);
+                cluster.publish_event(record.clone(), Event::Vanished);
             } else {
                 give_up(cluster, record.clone(), "its home failed");
             }
@@ -111,11 +107,12 @@ fn about(cluster: &Arc<Cluster>, record: &JobRecord) -> bool {
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
+    use crate::cluster::record::JobState;
 
     #[test]
     fn a_home_that_knows_another_job_of_the_number_does_not_know_the_first() {
         let asked = record(7, 1);
-        let ended = JobRecord { state: JobState::Ended, ..record(7, 1) };
+        let ended = record(7, 1).in_state(JobState::Ended);
         assert!(is_answer(&asked, &ended));
         let later = JobRecord { started: "2026-01-01T00:00:00.000Z".into(), ..record(7, 1) };
         assert!(is_answer(&asked, &later), "it runs, and replaces what was known");

@@ -91,7 +91,7 @@ impl Applicant {
             suitable: Vec::new(),
             failed_on: state.failed_on.clone(),
             home,
-            stays: state.stays && record.state == JobState::Fenced,
+            stays: state.stays && record.state() == JobState::Fenced,
             is_claim: !counts_for(state, ROOT),
         };
         let owner = state.settings.started_by;
@@ -192,7 +192,7 @@ fn with_services(
 ) -> Vec<Node> {
     let (mut nodes, state) = (nodes.to_vec(), cluster.state());
     let jobs: BTreeSet<u32> = applicants.iter().map(|it| it.job).collect();
-    for record in state.jobs.all().filter(|it| !it.state.is_over() && !jobs.contains(&it.job)) {
+    for record in state.jobs.all().filter(|it| !it.state().is_over() && !jobs.contains(&it.job)) {
         let node = nodes.iter_mut().find(|it| it.slot == record.moving_to.unwrap_or(record.home));
         let counts = record.service.as_ref().is_some_and(|it| counts_for(it, viewer));
         if let Some((node, need)) = node.zip(need(record)).filter(|_| counts) {
@@ -236,8 +236,8 @@ fn working_nodes(cluster: &Cluster) -> Vec<u32> {
 }
 
 fn is_homeless(record: &JobRecord, up: &[u32]) -> bool {
-    let is_stranded = !record.state.is_over() && !up.contains(&record.home);
-    (record.state == JobState::Fenced || is_stranded) && !record.is_stopped()
+    let is_stranded = !record.state().is_over() && !up.contains(&record.home);
+    (record.state() == JobState::Fenced || is_stranded) && !record.is_stopped()
 }
 
 /// The best home for a service with new settings. `record` has them, and the job number 0 if the
@@ -290,7 +290,7 @@ pub(crate) fn for_takeover(cluster: &Arc<Cluster>, record: &JobRecord) -> Homes 
 
 /// Other homes for each service of this node, by job.
 pub(crate) fn for_drain(cluster: &Arc<Cluster>) -> BTreeMap<u32, Homes> {
-    let mut ours = applicants(cluster, |it| it.home == cluster.node.own() && !it.state.is_over());
+    let mut ours = applicants(cluster, |it| it.home == cluster.node.own() && !it.state().is_over());
     let nodes = survey(cluster, &mut ours);
     ours.iter_mut().for_each(Applicant::leave_home);
     let plans = ours.iter().zip(plan(cluster, &nodes, &ours));
@@ -417,7 +417,7 @@ mod tests {
     #[test]
     fn concurrent_takeovers_choose_different_nodes() {
         let cluster = cluster();
-        let fenced = |job| JobRecord { state: JobState::Fenced, ..record(job, 0) };
+        let fenced = |job| record(job, 0).in_state(JobState::Fenced);
         let lost = [4, 5].map(|job| add(&cluster, fenced(job), None));
         assert_eq!(lost.map(|it| for_takeover(&cluster, &it)), [Ok(vec![1, 2]), Ok(vec![2, 1])]);
         assert!(warnings(&cluster).is_empty() && unplaced(&cluster).is_empty());
@@ -433,14 +433,14 @@ mod tests {
         survey(&cluster, &mut ours);
         ours[0].keep_features(&cluster);
         assert_eq!(ours[0].service.suitable, [2]);
-        let lost = add(&cluster, JobRecord { state: JobState::Fenced, ..record(5, 0) }, None);
+        let lost = add(&cluster, record(5, 0).in_state(JobState::Fenced), None);
         assert_eq!(for_takeover(&cluster, &lost), Ok(vec![1, 2]));
     }
 
     #[test]
     fn a_home_with_a_full_disk_is_the_last_resort() {
         let cluster = cluster_with(|_| None, Some(1));
-        let mut lost = add(&cluster, JobRecord { state: JobState::Fenced, ..record(4, 1) }, None);
+        let mut lost = add(&cluster, record(4, 1).in_state(JobState::Fenced), None);
         lost.change_service(|it| it.stays = true);
         assert_eq!(for_takeover(&cluster, &lost), Ok(vec![2, 1]));
     }
@@ -453,7 +453,7 @@ mod tests {
         add(&cluster, record(5, 2), None);
         let lines = warnings(&cluster);
         assert!(lines[1].starts_with("job 5 has no place if node3 fails: it needs 0.60 CPUs"));
-        add(&cluster, JobRecord { revision: 1, ..record(5, 2) }, Some(10));
+        add(&cluster, record(5, 2).forged(|life| life.revision = 1), Some(10));
         assert!(warnings(&cluster).is_empty());
     }
 
@@ -478,7 +478,7 @@ mod tests {
         };
         add(&cluster, record(4, 1), None);
         change(4, |it| it.settings.started_by = 1000);
-        let lost = add(&cluster, JobRecord { state: JobState::Fenced, ..record(5, 0) }, None);
+        let lost = add(&cluster, record(5, 0).in_state(JobState::Fenced), None);
         assert_eq!(for_takeover(&cluster, &lost), Ok(vec![1, 2]));
         let own = change(5, |it| it.settings.started_by = 1000);
         assert_eq!(for_takeover(&cluster, &own), Ok(vec![2, 1]));

@@ -16,6 +16,7 @@ use crate::cluster::agreement;
 use crate::cluster::agreement::grants::{self, is_revoked};
 use crate::cluster::nodes::{load, vitals};
 use crate::cluster::record::fit::Demand;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ResumeJob, Resumption, TakeOver, UpdateJobs};
 use crate::cluster::state::State;
@@ -115,7 +116,7 @@ fn pause(cluster: &Cluster, record: &JobRecord) {
 }
 
 fn is_current(cluster: &Cluster, record: &JobRecord) -> bool {
-    cluster.job(record.job).is_some_and(|now| now.restarts == record.restarts)
+    cluster.job(record.job).is_some_and(|now| now.restarts() == record.restarts())
 }
 
 /// The coordinator: the lowest voting node whose daemon responds. Being connected is not enough,
@@ -133,14 +134,14 @@ pub(crate) fn due(cluster: &Cluster) -> Vec<JobRecord> {
         let state = cluster.state();
         let is_down = |home: u32| home != state.own && !state.up.contains(&home);
         let is_stranded = |r: &&JobRecord| {
-            r.state == JobState::Fenced
-                || (!r.state.is_over() && is_down(r.home))
+            r.state() == JobState::Fenced
+                || (!r.state().is_over() && is_down(r.home))
                 || vitals::is_abandoned(&state, r)
         };
         state.jobs.all().filter(is_stranded).cloned().collect()
     };
     records.retain(|it| !is_held(cluster, it) || grants::seems_revoked(cluster, it));
-    records.retain(|record| match record.state {
+    records.retain(|record| match record.state() {
         JobState::Fenced => true,
         _ if sleeps(cluster, record) => false,
         _ if vitals::is_abandoned(&cluster.state(), record) => true,
@@ -180,27 +181,18 @@ fn decide(cluster: &Arc<Cluster>, record: &JobRecord) {
 
 /// Ends a job whose record has outlived its grant.
 fn retire(cluster: &Arc<Cluster>, record: &JobRecord) {
-    let Some(mut record) = evidence::confirm_gone(cluster, record) else { return };
+    let Some(record) = evidence::confirm_gone(cluster, record) else { return };
     let (job, from) = (Some(record.job), Some(cluster.node.config.name(record.home)));
-    (record.state, record.ending.unconfirmed_run) = (JobState::Ended, None);
-    record.status = record.status.or(Some(holon_api::EXIT_NODE_LOST));
-    record.revision += 1;
-    record.note_end();
-    if cluster.publish(record) {
+    if cluster.publish_event(record, Event::Revoked) {
         let (kind, reason) = (EventKind::JobEnded.into(), Some(Unclaimed::Revoked.to_string()));
         cluster.node.note(EventRow { kind, job, from, reason, ..EventRow::default() });
     }
 }
 
 /// Publishes that a job is permanently lost.
-pub(crate) fn give_up(cluster: &Arc<Cluster>, mut record: JobRecord, reason: &str) {
+pub(crate) fn give_up(cluster: &Arc<Cluster>, record: JobRecord, reason: &str) {
     let (job, home) = (record.job, record.home);
-    record.state = JobState::Lost;
-    record.ending.unconfirmed_run = None;
-    record.revision += 1;
-    record.status = Some(holon_api::EXIT_NODE_LOST);
-    record.note_end();
-    if !cluster.publish(record) {
+    if !cluster.publish_event(record, Event::GivenUp) {
         return;
     }
     cluster.node.note(EventRow {
@@ -229,7 +221,7 @@ fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
     for home in homes.into_iter().flatten().take_while(|_| is_current(cluster, record)) {
         log::info!("asking {} to take over job {job}", cluster.node.config.name(home));
         inform(cluster, home, record);
-        match cluster.call(home, &TakeOver { record: next_run(record, home) }, ACTION_TIME) {
+        match cluster.call(home, &TakeOver { record: record.next_run(home, None) }, ACTION_TIME) {
             Ok(()) => return drop(cluster.notes.lock().takeovers.remove(&job)),
             Err(error) => {
                 log::info!("the takeover of job {job} failed: {error}");
@@ -242,32 +234,15 @@ fn propose(cluster: &Arc<Cluster>, record: &JobRecord) {
 
 /// Passes on a home's report that it has stopped a job, which may not have reached `slot` yet.
 fn inform(cluster: &Cluster, slot: u32, record: &JobRecord) {
-    if record.state == JobState::Fenced && slot != cluster.node.own() {
+    if record.state() == JobState::Fenced && slot != cluster.node.own() {
         // The request that follows reports a failure.
         let _ = cluster.call(slot, &UpdateJobs { records: vec![record.clone()] }, QUERY_TIME);
     }
 }
 
-/// The record of the run that starts a job's command again on `home`.
-pub(crate) fn next_run(record: &JobRecord, home: u32) -> JobRecord {
-    let mut record = record.clone();
-    record.home = home;
-    record.restarts += 1;
-    record.revision += 1;
-    record.state = JobState::Starting;
-    record.main_pid = 0;
-    record.status = None;
-    // The new run writes to a new log file on its new home.
-    (record.has_log, record.output_dropped) = (true, false);
-    (record.has_terminal, record.hostname) = (false, None);
-    record.ending = Default::default();
-    record.oom_kills.clear();
-    record
-}
-
 /// Asks one node after the other to continue a job from its last checkpoint.
 fn propose_restore(cluster: &Arc<Cluster>, record: &JobRecord) {
-    let JobRecord { job, restarts, .. } = *record;
+    let (job, restarts) = (record.job, record.restarts());
     load::refresh_loads(cluster);
     for slot in restorers(cluster, record) {
         inform(cluster, slot, record);
@@ -289,7 +264,7 @@ fn propose_restore(cluster: &Arc<Cluster>, record: &JobRecord) {
 fn restorers(cluster: &Cluster, record: &JobRecord) -> Vec<u32> {
     let (last, state) = (record.checkpoints.last.clone().unwrap_or_default(), cluster.state());
     let needs = Demand::of_checkpoint(record, &last, state.machines.features(record.home));
-    let has_failed = record.is_restored_run() && record.main_pid == 0 && !record.is_lent_run();
+    let has_failed = record.is_restored_run() && record.main_pid() == 0 && !record.is_lent_run();
     let mut nodes: Vec<_> = state.targets().collect();
     nodes.retain(|(slot, info)| !info.refuses_guests || *slot == record.home);
     nodes.sort_by_key(|(slot, info)| {
@@ -419,7 +394,7 @@ mod tests {
         assert_eq!(restorers(&cluster, &job), [2, 1, 0]);
         let restored =
             crate::cluster::record::checkpoints::Restored { run: 0, number: 0, log_len: 0 };
-        (job.checkpoints.restored, job.main_pid) = (Some(restored), 0);
+        (job.checkpoints.restored, job.forge().main_pid) = (Some(restored), 0);
         assert_eq!(restorers(&cluster, &job), [1, 0, 2]);
     }
 
@@ -440,7 +415,7 @@ mod tests {
     fn a_stopped_service_is_not_due() {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         for (job, mode) in [(1, Mode::Stopped), (2, Mode::Active)] {
-            let mut record = JobRecord { state: JobState::Fenced, ..record(job, 0) };
+            let mut record = record(job, 0).in_state(JobState::Fenced);
             record.service.get_or_insert_default().mode = mode;
             cluster.state().jobs.merge(record);
         }

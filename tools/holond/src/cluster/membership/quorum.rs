@@ -114,7 +114,7 @@ mod tests {
         let refused = start::start(&daemon.jobs, spec(Restart::Exec), account, None, vec![]);
         let why = refused.map(|_| ()).expect_err("one of three").to_string();
         assert!(why.contains("no quorum"), "{why}");
-        assert!(cluster.state().jobs.all().all(|record| record.state.is_over()));
+        assert!(cluster.state().jobs.all().all(|record| record.state().is_over()));
         cluster.state().up.insert(1);
         assert!(!cluster.others_may_decide(None) && cluster.others_may_decide(Some(1)));
     }

@@ -118,7 +118,7 @@ pub(crate) fn best(candidates: &[(u32, NodeInfo, u32)], bytes: u64) -> Option<u3
 
 /// The number of a home's jobs that have not ended.
 pub(crate) fn count_jobs<'a>(records: impl Iterator<Item = &'a JobRecord>, home: u32) -> u32 {
-    let count = records.filter(|r| r.home == home && !r.state.is_over()).count();
+    let count = records.filter(|r| r.home == home && !r.state().is_over()).count();
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 

@@ -6,7 +6,8 @@
 //! confirmed.
 
 use super::load::{self, GetLoad, NodeInfo};
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::life::Event;
+use crate::cluster::record::JobRecord;
 use crate::cluster::service::waits_for;
 use crate::cluster::state::State;
 use crate::cluster::Cluster;
@@ -153,14 +154,18 @@ pub(crate) fn still_fails(cluster: &Arc<Cluster>, slot: u32) -> bool {
 /// Whether a job is a service that has to leave its failed home. One in maintenance stays, because
 /// a move could interrupt its repair. So does one whose next run would only wait for another.
 pub(crate) fn is_abandoned(state: &State, record: &JobRecord) -> bool {
-    let evicted = || JobRecord { state: JobState::Fenced, ..record.clone() };
+    let evicted = || {
+        let mut evicted = record.clone();
+        evicted.note(Event::Homeless);
+        evicted
+    };
     is_checked(record)
         && state.vitals.has_failed(record.home)
         && (record.moving_to.is_some() || waits_for(state, &evicted()).is_none())
 }
 
 fn is_checked(record: &JobRecord) -> bool {
-    record.is_service() && !record.state.is_over() && !record.is_in_maintenance()
+    record.is_service() && !record.state().is_over() && !record.is_in_maintenance()
 }
 
 fn services(state: &State) -> impl Iterator<Item = &JobRecord> {
@@ -270,7 +275,7 @@ fn probe(cluster: &Cluster) {
 fn watched(cluster: &Cluster) -> Vec<u32> {
     let mut slots = BTreeSet::from_iter(load::silent(cluster));
     let mut state = cluster.state();
-    for record in services(&state).filter(|it| !it.state.is_over()) {
+    for record in services(&state).filter(|it| !it.state().is_over()) {
         slots.extend([record.home].into_iter().chain(record.moving_to));
     }
     state.vitals.watches.retain(|slot, it| slots.contains(slot) || it.fault.is_some());
@@ -401,7 +406,7 @@ mod tests {
         let mut web = JobRecord { service: Some(Box::default()), ..record(8, 1) };
         web.change_service(|it| it.settings.after = vec!["db".into()]);
         let mut state = cluster.state();
-        state.jobs.change(7, |it| (it.name, it.main_pid) = (Some("db".into()), 2));
+        state.jobs.change(7, |it| (it.name, it.forge().main_pid) = (Some("db".into()), 2));
         assert!(!is_abandoned(&state, &web));
         state.jobs.change(7, |it| it.home = 0);
         assert!(is_abandoned(&state, &web));

@@ -92,13 +92,13 @@ impl JobRecord {
 
     /// Whether its copies may be incomplete, so that they are written back only on request.
     pub(crate) fn has_lost_copies(&self) -> bool {
-        self.state == JobState::Lost || self.carried.iter().any(|it| it.is_lost)
+        self.state() == JobState::Lost || self.carried.iter().any(|it| it.is_lost)
     }
 
     /// Must be called before the node in slot `by` marks a job without processes as ended. Another
     /// node than the home does that only if the home is down.
     pub(crate) fn note_kill(&mut self, by: u32) {
-        let is_lost = match self.state {
+        let is_lost = match self.state() {
             JobState::Ended => false,
             JobState::Running | JobState::Finishing => self.home != by,
             JobState::Starting | JobState::Fenced | JobState::Lost => true,

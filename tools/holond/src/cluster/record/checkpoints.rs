@@ -260,14 +260,14 @@ impl JobRecord {
     /// Set while its checkpoints fail, and if it was lost in that state.
     pub(crate) fn checkpoint_failure(&self) -> Option<&Failing> {
         let committed = self.checkpoints.committed_number();
-        let failing = self.failing.as_deref().filter(|_| self.state != JobState::Ended);
-        failing.filter(|it| it.run == self.restarts && committed <= it.after)
+        let failing = self.failing.as_deref().filter(|_| self.state() != JobState::Ended);
+        failing.filter(|it| it.run == self.restarts() && committed <= it.after)
     }
 
     /// What [`Self::failing`] becomes after another failure, unless it stays the same.
     pub(crate) fn with_failure(&self, why: &str) -> Option<Box<Failing>> {
         let why = shortened_to(why.split_whitespace().collect::<Vec<_>>().join(" "), WHY_LEN_MAX);
-        let (run, after) = (self.restarts, self.checkpoints.committed_number());
+        let (run, after) = (self.restarts(), self.checkpoints.committed_number());
         let since = match self.checkpoint_failure() {
             Some(known) if known.why == why => return None,
             Some(known) => known.since.clone(),
@@ -278,60 +278,61 @@ impl JobRecord {
 
     /// The lender at which it runs. It then has no processes in the cluster.
     pub(crate) fn lender(&self) -> Option<&str> {
-        let lent = self.checkpoints.lent.as_ref().filter(|it| it.run == self.restarts)?;
-        (self.state == JobState::Running).then_some(lent.lender.as_str())
+        let lent = self.checkpoints.lent.as_ref().filter(|it| it.run == self.restarts())?;
+        (self.state() == JobState::Running).then_some(lent.lender.as_str())
     }
 
     /// Whether it is lost, and its checkpoint is still kept for `clusterctl restore`.
     pub(crate) fn can_be_revived(&self) -> bool {
-        self.state == JobState::Lost
+        self.state() == JobState::Lost
             && self.checkpoints.last.is_some()
-            && self.ended.as_ref().is_none_or(|time| age(time) <= LOST_TIME)
+            && self.ended().is_none_or(|time| age(time) <= LOST_TIME)
     }
 
     /// Whether its checkpoint is kept although it is over. That of an ended job is the only way to
     /// its results if the node with their copy never returns.
     pub(crate) fn keeps_checkpoint(&self) -> bool {
-        let is_open = self.state == JobState::Ended && (self.has_copies() || self.is_unconfirmed());
+        let is_open =
+            self.state() == JobState::Ended && (self.has_copies() || self.is_unconfirmed());
         self.can_be_revived() || is_open && self.checkpoints.last.is_some()
     }
 
     /// Whether it is finishing, and no restore is needed to continue its other processes or to
     /// reproduce its held output.
     pub(crate) fn has_exited_for_good(&self) -> bool {
-        self.state == JobState::Finishing
+        self.state() == JobState::Finishing
             && !self.survives_command()
             && (!self.checkpoints.hold_output || self.checkpoints.final_log.is_some())
     }
 
     /// Whether it is restartable for the sake of the processes that its command has left behind.
     pub(crate) fn survives_command(&self) -> bool {
-        self.checkpoints.surviving_run == Some(self.restarts) && self.can_be_saved()
+        self.checkpoints.surviving_run == Some(self.restarts()) && self.can_be_saved()
     }
 
     /// Whether its run can still get a checkpoint, or be replaced by a rollback.
     pub(crate) fn can_be_saved(&self) -> bool {
-        let is_ending = self.checkpoints.emptied_run == Some(self.restarts)
+        let is_ending = self.checkpoints.emptied_run == Some(self.restarts())
             || self.checkpoints.final_log.is_some()
             || self.is_lent_run();
-        self.state == JobState::Running || self.state == JobState::Finishing && !is_ending
+        self.state() == JobState::Running || self.state() == JobState::Finishing && !is_ending
     }
 
     pub(crate) fn committed_exit(&self) -> Option<&CommittedExit> {
-        self.checkpoints.exit.as_ref().filter(|it| it.run == self.restarts)
+        self.checkpoints.exit.as_ref().filter(|it| it.run == self.restarts())
     }
 
     /// Whether its output has to wait for a checkpoint, because it may still be restored.
     pub(crate) fn holds_output(&self) -> bool {
         self.checkpoints.hold_output
-            && self.state != JobState::Ended
-            && (self.state != JobState::Lost || self.checkpoints.final_log.is_none())
+            && self.state() != JobState::Ended
+            && (self.state() != JobState::Lost || self.checkpoints.final_log.is_none())
             && self.committed_exit().is_none()
     }
 
     /// Whether its current run begins with the restore of a stored checkpoint.
     pub(crate) fn is_restored_run(&self) -> bool {
-        self.checkpoints.restored.is_some_and(|it| it.run == self.restarts)
+        self.checkpoints.restored.is_some_and(|it| it.run == self.restarts())
     }
 }
 
@@ -362,7 +363,7 @@ pub(crate) enum Unprotected {
 /// Why a job with `--checkpoint-every` is unprotected, if it is.
 pub(crate) fn unprotected(state: &State, config: &Config, job: &JobRecord) -> Option<Unprotected> {
     let interval = job.checkpoints.interval()?;
-    match job.state {
+    match job.state() {
         JobState::Ended | JobState::Lost => return None,
         _ if job.has_exited_for_good() => return Some(Unprotected::Finishing),
         _ if config.nodes.len() < NODES_MIN => return Some(Unprotected::SmallCluster),
@@ -377,7 +378,7 @@ pub(crate) fn unprotected(state: &State, config: &Config, job: &JobRecord) -> Op
     let is_overdue = age(&last.taken) > period.saturating_mul(count).max(stretched * 2);
     match last.holders.iter().filter(|slot| is_up(**slot)).count() {
         0 => Some(Unprotected::NoCopy),
-        _ if job.state == JobState::Fenced || !is_up(job.home) => Some(Unprotected::Waiting),
+        _ if job.state() == JobState::Fenced || !is_up(job.home) => Some(Unprotected::Waiting),
         1..COPIES => Some(Unprotected::NoReplica),
         _ if is_overdue => Some(Unprotected::Overdue(job.job)),
         _ => unsuitable_replica(state, config, job),
@@ -410,16 +411,16 @@ mod tests {
         let stored =
             |number, is_committed| Some(Stored { number, is_committed, ..Stored::default() });
         let shown = |job: &JobRecord| job.checkpoint_failure().map(|it| it.why.clone());
-        let mut job = JobRecord { state: JobState::Running, ..record(7, 0) };
+        let mut job = record(7, 0).in_state(JobState::Running);
         job.checkpoints.last = stored(2, true);
         job.failing = job.with_failure("a full\n  disk");
         assert_eq!(shown(&job).as_deref(), Some("a full disk"));
         assert_eq!(job.with_failure("a full disk"), None);
         let since = |it: Option<Box<Failing>>| it.map(|it| it.since);
         assert_eq!(since(job.with_failure("a device")), since(job.failing.clone()));
-        assert!(shown(&JobRecord { state: JobState::Lost, ..job.clone() }).is_some());
-        assert_eq!(shown(&JobRecord { state: JobState::Ended, ..job.clone() }), None);
-        assert_eq!(shown(&JobRecord { restarts: job.restarts + 1, ..job.clone() }), None);
+        assert!(shown(&job.clone().in_state(JobState::Lost)).is_some());
+        assert_eq!(shown(&job.clone().in_state(JobState::Ended)), None);
+        assert_eq!(shown(&job.clone().in_run(job.restarts() + 1)), None);
         for (last, is_shown) in [((3, false), true), ((3, true), false), ((4, false), false)] {
             job.checkpoints.last = stored(last.0, last.1);
             assert_eq!(shown(&job).is_some(), is_shown, "{last:?}");
@@ -441,10 +442,8 @@ mod tests {
     #[test]
     fn the_record_of_a_lost_job_lasts_as_long_as_its_checkpoint() {
         let mut table = crate::cluster::table::JobTable::default();
-        let over = |job, state, time: &str| JobRecord {
-            state,
-            ended: Some(time.into()),
-            ..record(job, 0)
+        let over = |job, state, time: &str| {
+            record(job, 0).in_state(state).forged(|life| life.ended = Some(time.into()))
         };
         for (job, time) in [(1, &*now_rfc3339()), (2, "2020-01-01T00:00:00Z")] {
             let mut lost = over(job, JobState::Lost, time);

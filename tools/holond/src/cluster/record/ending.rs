@@ -5,7 +5,6 @@
 //! stored it. If a takeover comes first, its run supersedes an end that nobody has seen.
 
 use super::{JobRecord, JobState};
-use holon_api::request::Restart;
 use holon_api::{Code, EXIT_NODE_LOST};
 use serde::{Deserialize, Serialize};
 
@@ -31,35 +30,27 @@ impl Ending {
 impl JobRecord {
     /// Whether it has ended here, or its command has, but another node may still restart it.
     pub(crate) fn is_unconfirmed(&self) -> bool {
-        self.ending.unconfirmed_run == Some(self.restarts)
-            && matches!(self.state, JobState::Finishing | JobState::Ended | JobState::Lost)
-    }
-
-    /// Hides the end that is being recorded, if a node that misses it would restart the job. The
-    /// stop of a service has its own commit.
-    pub(crate) fn require_confirmation(&mut self) {
-        if self.restart == Restart::Exec && !self.is_service() {
-            self.ending.unconfirmed_run = Some(self.restarts);
-        }
+        self.ending().unconfirmed_run == Some(self.restarts())
+            && matches!(self.state(), JobState::Finishing | JobState::Ended | JobState::Lost)
     }
 
     /// Whether its last process has exited, and the first write-back of its copies is not over.
     pub(crate) fn is_delivering(&self) -> bool {
-        self.state == JobState::Finishing
-            && self.checkpoints.emptied_run == Some(self.restarts)
+        self.state() == JobState::Finishing
+            && self.checkpoints.emptied_run == Some(self.restarts())
             && self.has_copies()
     }
 
     /// Why the files of its current run may not be on the disk.
     pub(crate) fn sync_error(&self) -> Option<&str> {
-        let (run, why) = self.ending.sync_error.as_ref()?;
-        (*run == self.restarts).then_some(why.as_str())
+        let (run, why) = self.ending().sync_error.as_ref()?;
+        (*run == self.restarts()).then_some(why.as_str())
     }
 
     /// The exit status and the note for a client, once the job or its command has ended. Success
     /// is not reported for results that are incomplete.
     pub(crate) fn outcome(&self) -> (i32, Option<String>) {
-        let is_lost = self.state == JobState::Lost;
+        let is_lost = self.state() == JobState::Lost;
         let mut notes = Vec::new();
         match self.sync_error() {
             Some(why) => notes.push(format!("its results may not be on the disk ({why})")),
@@ -71,13 +62,13 @@ impl JobRecord {
             notes.push(format!("`clusterctl restore {}` tries its last checkpoint", self.job));
         }
         // The copies of a finishing job are still in use.
-        notes.extend(self.results_note().filter(|_| self.state.is_over()));
-        let log_error = self.ending.log_error.as_ref();
+        notes.extend(self.results_note().filter(|_| self.state().is_over()));
+        let log_error = self.ending().log_error.as_ref();
         notes.extend(log_error.map(|why| format!("its log is incomplete ({why})")));
         let has_failed = self.sync_error().is_some()
             || log_error.is_some()
-            || self.state.is_over() && self.has_conflict();
-        let status = match self.status.filter(|_| !is_lost) {
+            || self.state().is_over() && self.has_conflict();
+        let status = match self.status().filter(|_| !is_lost) {
             Some(0) if has_failed => Code::RunFailed.status().into(),
             status => status.unwrap_or(EXIT_NODE_LOST),
         };
@@ -94,19 +85,23 @@ mod tests {
     #[test]
     fn incomplete_results_are_no_success() {
         let outcome = |change: &dyn Fn(&mut JobRecord)| {
-            let mut job = JobRecord { state: JobState::Ended, status: Some(0), ..record(3, 0) };
+            let mut job =
+                record(3, 0).in_state(JobState::Ended).forged(|life| life.status = Some(0));
             change(&mut job);
             job.outcome()
         };
         assert_eq!(outcome(&|_| ()), (0, None));
-        assert_eq!(outcome(&|it| it.ending.log_error = Some("full".into())).0, 125);
-        assert_eq!(outcome(&|it| it.ending.sync_error = Some((0, "EIO".into()))).0, 125);
-        assert_eq!(outcome(&|it| it.ending.sync_error = Some((1, "EIO".into()))), (0, None));
+        assert_eq!(outcome(&|it| it.forge().ending.log_error = Some("full".into())).0, 125);
+        assert_eq!(outcome(&|it| it.forge().ending.sync_error = Some((0, "EIO".into()))).0, 125);
+        assert_eq!(
+            outcome(&|it| it.forge().ending.sync_error = Some((1, "EIO".into()))),
+            (0, None)
+        );
         let copy = Carried { copy_on: Some(1), ..Carried::new("/work".as_ref(), 0, false) };
         let conflict = Carried { problem: Some("changed".into()), ..copy.clone() };
         assert_eq!(outcome(&|it| it.carried = vec![conflict.clone()]).0, 125);
         let (status, note) =
-            outcome(&|it| (it.state, it.carried) = (JobState::Lost, vec![copy.clone()]));
+            outcome(&|it| (it.forge().state, it.carried) = (JobState::Lost, vec![copy.clone()]));
         assert!(status == EXIT_NODE_LOST && note.is_some_and(|it| it.contains("/work")));
     }
 }

@@ -64,10 +64,10 @@ impl History {
 impl JobRecord {
     /// Whether it is an active service that runs, and passes its check if it has one.
     pub(crate) fn works(&self) -> bool {
-        self.state == JobState::Running
+        self.state() == JobState::Running
             && self.service.as_ref().is_some_and(|it| {
                 it.mode.is_active()
-                    && matches!(it.health_in(self.state), Health::Healthy | Health::Unchecked)
+                    && matches!(it.health_in(self.state()), Health::Healthy | Health::Unchecked)
             })
     }
 

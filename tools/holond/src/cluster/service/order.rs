@@ -93,7 +93,7 @@ impl fmt::Display for Prerequisite {
 }
 
 fn is_running(state: &State, record: &JobRecord) -> bool {
-    record.state == JobState::Running
+    record.state() == JobState::Running
         && (record.home == state.own || state.up.contains(&record.home))
 }
 
@@ -106,9 +106,9 @@ pub(crate) fn waits_for(state: &State, record: &JobRecord) -> Option<Prerequisit
     let missing = after(record).iter().find_map(|name| {
         let other = named(state.jobs.all(), record, name)?;
         let service = other.live_service()?;
-        let works = matches!(service.health_in(other.state), Health::Healthy | Health::Unchecked)
+        let works = matches!(service.health_in(other.state()), Health::Healthy | Health::Unchecked)
             && vitals::doubt(state, other.home).is_none()
-            && other.main_pid != 0;
+            && other.main_pid() != 0;
         (!works).then(|| Prerequisite { name: name.clone(), mode: service.mode })
     });
     // Two updates on different nodes can close a cycle, whose members would wait for ever.
@@ -117,7 +117,7 @@ pub(crate) fn waits_for(state: &State, record: &JobRecord) -> Option<Prerequisit
 
 /// Whether a job without a run must not be taken over now.
 pub(crate) fn is_held(state: &State, record: &JobRecord) -> bool {
-    let is_at_rest = record.is_stopped() && record.state == JobState::Fenced;
+    let is_at_rest = record.is_stopped() && record.state() == JobState::Fenced;
     record.moving_to.is_none() && (is_at_rest || waits_for(state, record).is_some())
 }
 
@@ -131,7 +131,7 @@ mod tests {
         let mut service = Service::default();
         service.settings.after = after.iter().map(|it| (*it).into()).collect();
         let (name, service) = (Some(name.into()), Some(Box::new(service)));
-        JobRecord { name, service, state: JobState::Fenced, ..record(job, 0) }
+        JobRecord { name, service, ..record(job, 0) }.in_state(JobState::Fenced)
     }
 
     fn state_of(records: impl IntoIterator<Item = JobRecord>) -> State {
@@ -157,13 +157,13 @@ mod tests {
     fn a_service_waits_until_its_prerequisite_works_or_is_removed() {
         let web = service(2, "web", &["db"]);
         let reason = |change: fn(&mut JobRecord)| {
-            let mut db = JobRecord { state: JobState::Running, ..service(1, "db", &[]) };
+            let mut db = service(1, "db", &[]).in_state(JobState::Running);
             change(&mut db);
             waits_for(&state_of([db]), &web).map(|it| it.to_string())
         };
         let unhealthy = Some("db, which is not healthy".into());
         assert_eq!(reason(|_| ()), None);
-        assert_eq!(reason(|it| it.state = JobState::Ended), None);
+        assert_eq!(reason(|it| it.forge().state = JobState::Ended), None);
         assert_eq!(reason(|it| it.home = 1), unhealthy, "its home is down");
         let check = |it: &mut JobRecord| {
             it.change_service(|it| it.settings.health = Some(Default::default()));

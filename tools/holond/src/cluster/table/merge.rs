@@ -25,19 +25,19 @@ enum Verdict {
 
 fn verdict(known: Option<&JobRecord>, said: &JobRecord, own: u32) -> Verdict {
     let Some(known) = known else {
-        let is_ours = said.home == own && !said.state.is_over();
+        let is_ours = said.home == own && !said.state().is_over();
         return if is_ours { Verdict::EarlierLife } else { Verdict::Take };
     };
-    let is_ours = known.home == own && !known.state.is_over();
+    let is_ours = known.home == own && !known.state().is_over();
     let is_other = said.started != known.started;
-    if is_other && !known.state.is_over() && (said.state.is_over() || is_ours) {
+    if is_other && !known.state().is_over() && (said.state().is_over() || is_ours) {
         // The record is of another job with the same number, so it cannot end this one.
         return if is_ours { Verdict::Drop } else { Verdict::Doubt };
     }
-    let same_run = said.restarts == known.restarts && said.home == own;
-    if is_ours && same_run && said.state.is_over() {
-        return match said.revision >= known.revision {
-            true => Verdict::Defend(said.revision + 1),
+    let same_run = said.restarts() == known.restarts() && said.home == own;
+    if is_ours && same_run && said.state().is_over() {
+        return match said.revision() >= known.revision() {
+            true => Verdict::Defend(said.revision() + 1),
             false => Verdict::Drop,
         };
     }
@@ -52,7 +52,7 @@ fn verdict(known: Option<&JobRecord>, said: &JobRecord, own: u32) -> Verdict {
 pub(crate) fn take(cluster: &Arc<Cluster>, records: Vec<JobRecord>) {
     for record in records {
         let (job, home, over, restarts) =
-            (record.job, record.home, record.state.is_over(), record.restarts);
+            (record.job, record.home, record.state().is_over(), record.restarts());
         if cluster.listener().claim_record(&record) {
             continue;
         }
@@ -72,7 +72,7 @@ pub(crate) fn take(cluster: &Arc<Cluster>, records: Vec<JobRecord>) {
                     continue;
                 }
                 Verdict::Defend(revision) => {
-                    let defended = state.jobs.change(job, |r| r.revision = revision);
+                    let defended = state.jobs.change(job, |r| r.overtake(revision));
                     drop(state);
                     let records = defended.into_iter().collect();
                     cluster.broadcast(UpdateJobs { records });
@@ -82,7 +82,7 @@ pub(crate) fn take(cluster: &Arc<Cluster>, records: Vec<JobRecord>) {
             old
         };
         let was_ours = old.as_ref().is_some_and(|old| old.home == cluster.node.own());
-        let moved_from = old.filter(|old| old.home != home).map(|old| old.restarts);
+        let moved_from = old.filter(|old| old.home != home).map(|old| old.restarts());
         if let Some(upto) = if over { Some(restarts) } else { moved_from } {
             cluster.listener().run_superseded(Superseded { job, upto, home, was_ours });
         }
@@ -98,23 +98,22 @@ mod tests {
     #[test]
     fn nobody_else_ends_a_job_that_runs_here() {
         let ours = record(3, 0);
-        let mut said = JobRecord { state: JobState::Lost, revision: 1, ..record(3, 0) };
+        let mut said = record(3, 0).in_state(JobState::Lost).forged(|life| life.revision = 1);
         assert_eq!(verdict(Some(&ours), &said, 0), Verdict::Defend(2));
-        said.revision = 0;
+        said.forge().revision = 0;
         assert_eq!(verdict(Some(&ours), &said, 0), Verdict::Defend(1), "both changed it");
         assert_eq!(verdict(Some(&ours), &said, 1), Verdict::Drop, "not its home");
-        let ahead = JobRecord { revision: 5, ..record(3, 0) };
+        let ahead = record(3, 0).forged(|life| life.revision = 5);
         assert_eq!(verdict(Some(&ahead), &said, 0), Verdict::Drop);
-        let ended = JobRecord { state: JobState::Ended, ..record(3, 0) };
+        let ended = record(3, 0).in_state(JobState::Ended);
         assert_eq!(verdict(Some(&ended), &said, 0), Verdict::Drop);
     }
 
     #[test]
     fn what_a_machine_ran_when_it_was_alone_ends_no_job_of_the_cluster() {
-        let at = |day: &str, home, state| JobRecord {
-            started: format!("2026-{day}T00:00:00.000Z"),
-            state,
-            ..record(1, home)
+        let at = |day: &str, home, state| {
+            JobRecord { started: format!("2026-{day}T00:00:00.000Z"), ..record(1, home) }
+                .in_state(state)
         };
         let ours = at("01-01", 1, JobState::Running);
         let alone = at("02-01", 0, JobState::Ended);
@@ -131,15 +130,15 @@ mod tests {
     #[test]
     fn a_later_run_wins_even_here() {
         let ours = record(3, 0);
-        let later = JobRecord { restarts: 1, ..record(3, 1) };
+        let later = record(3, 1).in_run(1);
         assert_eq!(verdict(Some(&ours), &later, 0), Verdict::Take);
         assert_eq!(verdict(Some(&later), &ours, 0), Verdict::Drop);
     }
 
     #[test]
     fn a_home_that_forgot_the_end_of_a_job_learns_it() {
-        let fenced = JobRecord { state: JobState::Fenced, revision: 4, ..record(3, 0) };
-        let ended = JobRecord { state: JobState::Ended, ..fenced.clone() };
+        let fenced = record(3, 0).in_state(JobState::Fenced).forged(|life| life.revision = 4);
+        let ended = fenced.clone().in_state(JobState::Ended);
         assert_eq!(verdict(Some(&fenced), &ended, 0), Verdict::Take);
         assert_eq!(verdict(Some(&ended), &fenced, 1), Verdict::Drop);
     }
@@ -148,7 +147,7 @@ mod tests {
     fn jobs_of_an_earlier_life_are_not_ours() {
         assert_eq!(verdict(None, &record(3, 0), 0), Verdict::EarlierLife);
         assert_eq!(verdict(None, &record(3, 1), 0), Verdict::Take);
-        let over = JobRecord { state: JobState::Lost, ..record(3, 0) };
+        let over = record(3, 0).in_state(JobState::Lost);
         assert_eq!(verdict(None, &over, 0), Verdict::Take);
     }
 }

@@ -272,9 +272,9 @@ fn parse(bytes: &[u8]) -> (Vec<JobRecord>, bool) {
     for (index, value) in latest.into_values() {
         match serde_json::from_value::<JobRecord>(value) {
             // The damaged line may have recorded its end, and it must not run again.
-            Ok(JobRecord { state, .. })
+            Ok(record)
                 if index < content.doubtful
-                    && !matches!(state, JobState::Ended | JobState::Lost) => {}
+                    && !matches!(record.state(), JobState::Ended | JobState::Lost) => {}
             Ok(record) => records.push(record),
             Err(error) => {
                 log::error!("skipping an invalid record in {RECORDS}: {error}");
@@ -310,7 +310,7 @@ mod tests {
     }
 
     fn end(cluster: &Cluster, job: u32) {
-        cluster.state().jobs.change(job, |it| it.state = JobState::Ended).expect("known");
+        cluster.state().jobs.change(job, |it| it.forge().state = JobState::Ended).expect("known");
     }
 
     fn assert_stored(cluster: &Cluster) {
@@ -338,7 +338,7 @@ mod tests {
         let dir = tempfile::tempdir_in("/dev/shm").expect("made");
         let cluster = node(dir.path(), 335);
         let change = |index: u32| {
-            cluster.state().jobs.change(index % 335 + 1, |it| it.main_pid += 1);
+            cluster.state().jobs.change(index % 335 + 1, |it| it.forge().main_pid += 1);
             cost(&cluster)
         };
         let costs = Vec::from_iter((0..1100).map(change));
@@ -411,7 +411,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("made");
         let cluster = node(dir.path(), 1);
         for job in 1..300 {
-            let ended = JobRecord { state: JobState::Ended, revision: 1, ..record(job, 0) };
+            let ended = record(job, 0).in_state(JobState::Ended).forged(|life| life.revision = 1);
             cluster.state().jobs.merge(ended);
         }
         assert!(cluster.job(1).is_none());

@@ -127,7 +127,8 @@ impl<'a> Handover<'a> {
         steps.note("check");
         progress(format!("moving its volumes to {}", it.node.config.name(to)));
         saving.leave().map_err(|error| self.blocked(error))?;
-        end::forget(&it.jobs, number, job.record.restarts).map_err(|error| self.blocked(error))?;
+        end::forget(&it.jobs, number, job.record.restarts())
+            .map_err(|error| self.blocked(error))?;
         steps.note("kill");
         // The new home asks for this again, and can take the synced volumes by force.
         if let Err(error) = volume::release(&it.cluster, job.record.volumes()) {

@@ -123,7 +123,7 @@ pub(crate) fn check_volumes(it: &HomeMoves, record: &JobRecord) -> Result<()> {
 fn arriving(it: &HomeMoves, job: u32) -> Result<(JobRecord, Arc<InitHandle>)> {
     let record = it.files.expected(job)?;
     let is_awaited = |init: &Arc<InitHandle>| awaits_arrival(init.instance, &record);
-    let init = it.jobs.inits.get(job).filter(is_awaited).filter(|_| !record.state.is_over());
+    let init = it.jobs.inits.get(job).filter(is_awaited).filter(|_| !record.state().is_over());
     Ok((record, init.context("the job has been stopped")?))
 }
 
@@ -131,7 +131,7 @@ fn check(it: &HomeMoves, job: u32, commit: &Commit) -> Result<()> {
     let (stage, (record, _)) = (stage(it, job)?, arriving(it, job)?);
     let mut stage = stage.lock();
     let reader = stage.open(commit)?;
-    let processes = Processes::with_connections(&reader, job, Some(record.main_pid))?;
+    let processes = Processes::with_connections(&reader, job, Some(record.main_pid()))?;
     processes.check(device(&it.checkpoints)?, &reader, &record.account)?;
     processes.check_memory(record.resources).map_err(|error| anyhow!(error.why))?;
     let continuity = Continuity::read(&reader)?;

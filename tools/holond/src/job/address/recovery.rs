@@ -37,7 +37,7 @@ impl Holds {
 
 /// Takes the addresses of a job that is not restarted, unless it has processes on other nodes.
 pub(crate) fn reset_clients(jobs: &Jobs, job: u32) {
-    let applies = |it: &JobRecord| !it.addresses.is_empty() && !it.state.is_over();
+    let applies = |it: &JobRecord| !it.addresses.is_empty() && !it.state().is_over();
     let Some(record) = jobs.cluster.job(job).filter(applies) else { return };
     let began = Instant::now();
     if !has_ended_elsewhere(jobs, job) {
@@ -85,7 +85,7 @@ fn claim(jobs: &Jobs, record: &JobRecord) -> Result<()> {
     let (job, name) = (record.job, |slot| jobs.node.config.name(slot));
     let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
     // A surviving node has the addresses if the command ran there and lost its memory.
-    let forget = ForgetJob { job, restarts: record.restarts };
+    let forget = ForgetJob { job, restarts: record.restarts() };
     for (slot, reply) in jobs.cluster.call_each(&peers, &forget, ACTION_TIME) {
         match reply {
             Ok(()) | Err(CallError::Down) => {}

@@ -39,12 +39,12 @@ fn run(jobs: &Arc<Jobs>) {
             it.home == jobs.node.own()
                 && it.is_service()
                 && !it.addresses.is_empty()
-                && !it.state.is_over()
+                && !it.state().is_over()
         };
         let ours: Vec<_> = jobs.cluster.state().jobs.all().filter(is_ours).cloned().collect();
         let with_init = ours.iter().filter_map(|it| Some((it, jobs.inits.get(it.job)?)));
         let here: Vec<_> =
-            with_init.filter(|(it, init)| init.instance.restarts == it.restarts).collect();
+            with_init.filter(|(it, init)| init.instance.restarts == it.restarts()).collect();
         stays.retain(|instance, _| here.iter().any(|(_, init)| init.instance == *instance));
         for (record, init) in here {
             let stay = stays.entry(init.instance).or_insert_with(|| Stay::new(init, record));
@@ -102,7 +102,7 @@ impl Stay {
             self.hook.poll(path, parent, &self.addresses, jobs.node.time(HOOK_TIME));
         }
         // A change of the record would disturb a start or a move.
-        if record.state != JobState::Running || record.moving_to.is_some() {
+        if record.state() != JobState::Running || record.moving_to.is_some() {
             return;
         }
         let Err(error) = self.check_link(jobs, parent) else {

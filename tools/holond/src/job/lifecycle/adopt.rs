@@ -2,6 +2,7 @@
 //! without one as lost.
 
 use super::{end, start};
+use crate::cluster::record::life::{Event, CURRENT_RUN};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, UpdateJobs};
 use crate::host::cgroup::Instance;
@@ -27,7 +28,7 @@ pub(crate) fn run(jobs: &Arc<Jobs>) {
             Some(record) if is_of_former_home(instance, &record) => {
                 end::forget_logged(jobs, instance.job, instance.restarts);
             }
-            Some(record) if !record.state.is_over() => adopt_one(jobs, instance, &record),
+            Some(record) if !record.state().is_over() => adopt_one(jobs, instance, &record),
             Some(_) => end::forget_logged(jobs, instance.job, instance.restarts),
             // The job is not known to have ended, and another node may have its record.
             None => drop(jobs.cluster.state().unclaimed.insert(instance)),
@@ -55,14 +56,8 @@ pub(crate) fn mark_lost(jobs: &Jobs) -> Vec<u32> {
         ours.iter().map(|r| r.job).filter(|job| jobs.inits.get(*job).is_none()).collect();
     for job in &gone {
         // Do this now, because peers ask for the job's state here before they restart it.
-        jobs.cluster.state().jobs.change(*job, |r| {
-            r.state = r.when_lost();
-            if r.state == JobState::Lost {
-                // The others may have missed the exit of its command.
-                r.require_confirmation();
-            }
-            r.status = Some(holon_api::EXIT_NODE_LOST);
-        });
+        // There is nothing to kill, and `give_up` does the rest when they have been heard.
+        jobs.cluster.state().jobs.apply(jobs.node.own(), (*job, CURRENT_RUN), Event::Vanished);
     }
     gone
 }
@@ -73,7 +68,7 @@ fn is_of_former_home(instance: Instance, record: &JobRecord) -> bool {
 
 /// Adopts the unclaimed init of a job whose record has just arrived. Returns whether there was one.
 pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
-    let is_it = |i: &Instance| i.job == record.job && i.restarts <= record.restarts;
+    let is_it = |i: &Instance| i.job == record.job && i.restarts <= record.restarts();
     let instance = {
         let mut state = jobs.cluster.state();
         let found = state.unclaimed.iter().copied().find(is_it);
@@ -82,7 +77,7 @@ pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> bool {
         state.jobs.merge(record.clone());
         instance
     };
-    if record.state.is_over() {
+    if record.state().is_over() {
         end::forget_logged(jobs, instance.job, instance.restarts);
     } else {
         adopt_one(jobs, instance, record);
@@ -109,12 +104,12 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
                 confirm_arrival(jobs, &init);
             }
             let jobs = jobs.clone();
-            match record.state {
+            match record.state() {
                 _ if record.home != jobs.node.own() || record.moving_to.is_some() => {}
                 _ if jobs.supervisor().resume_end(record) => {}
                 JobState::Starting => drop(tasks::spawn(move || resume(&jobs, &init))),
                 JobState::Running => {
-                    let pid = record.main_pid;
+                    let pid = record.main_pid();
                     tasks::spawn(move || look_for_end(&jobs, &init, pid));
                 }
                 JobState::Finishing | JobState::Ended | JobState::Lost | JobState::Fenced => {}
@@ -157,7 +152,7 @@ fn look_for_end(jobs: &Arc<Jobs>, init: &InitHandle, pid: u32) {
     }
     // The init sends any unreported exit before its reply, so it has been recorded by now.
     let noted = inits::noted_exit(init.instance, pid);
-    if jobs.cluster.job(job).is_none_or(|record| record.state != JobState::Running) {
+    if jobs.cluster.job(job).is_none_or(|record| record.state() != JobState::Running) {
         return;
     }
     let status = noted.unwrap_or_else(|| {
@@ -182,9 +177,8 @@ fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
     match runs.first().map(|pid| pid.unsigned_abs()).or(early).filter(|_| !is_void) {
         Some(pid) => drop(start::note_started(jobs, job, pid)),
         None => {
-            let state = jobs.cluster.job(job).map_or(JobState::Lost, |record| record.when_lost());
             let reason = "holond restarted while the job was starting";
-            end::over(jobs, job, state, Some(reason.into()));
+            end::handle(jobs, (job, CURRENT_RUN), Event::Abandoned, Some(reason.into()));
         }
     }
 }
@@ -202,11 +196,11 @@ fn hear(jobs: &Arc<Jobs>) {
 /// restarted.
 fn give_up(jobs: &Arc<Jobs>, gone: &[u32]) {
     for job in gone {
-        let is_gone = |it: &JobRecord| it.home == jobs.node.own() && it.state.is_over();
+        let is_gone = |it: &JobRecord| it.home == jobs.node.own() && it.state().is_over();
         let Some(record) = jobs.cluster.job(*job).filter(is_gone) else {
             continue;
         };
-        let restarts = record.restarts;
+        let restarts = record.restarts();
         jobs.cluster.broadcast(UpdateJobs { records: vec![record] });
         jobs.cluster.broadcast(ForgetJob { job: *job, restarts });
         jobs.node.note(EventRow {

@@ -9,8 +9,9 @@ pub(crate) use report::await_outcome;
 use super::restart::{self, Outcome};
 use super::{adopt, exec, failure, fence, lost_memory, oom, periodic};
 use crate::cluster::failover::takeover;
+use crate::cluster::record::life::{Effect, Effects, Event, CURRENT_RUN, KILLED};
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::requests::ForgetJob;
+use crate::cluster::requests::{ForgetJob, UpdateJobs};
 use crate::cluster::table::store;
 use crate::host::cgroup::{self, Instance};
 use crate::host::tasks;
@@ -46,7 +47,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
             let mut state = jobs.cluster.state();
             // A restored command has the same PID as the one that it replaces, as has a service's.
             let first_run = state.jobs.get(job).and_then(|record| match record.is_service() {
-                true => Some(record.restarts),
+                true => Some(record.restarts()),
                 false => record.checkpoints.restored.map(|it| it.run),
             });
             let is_replaced = first_run.is_some_and(|run| init.instance.restarts < run);
@@ -65,7 +66,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
         }
         InitEvent::Signalled(received) => crate::job::mirror::signals::forward(jobs, job, received),
         InitEvent::Count => {
-            let is_finishing = |r: JobRecord| r.state == JobState::Finishing;
+            let is_finishing = |r: JobRecord| r.state() == JobState::Finishing;
             if jobs.cluster.job(job).is_some_and(is_finishing) {
                 let jobs = jobs.clone();
                 tasks::spawn(move || finish_if_empty(&jobs, job));
@@ -93,7 +94,7 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     if lost {
         recovery::reset_clients(jobs, job);
     }
-    let out_of_memory = (code == SIGNAL_BASE + libc::SIGKILL).then(|| oom::collect(jobs, job));
+    let out_of_memory = (code == KILLED).then(|| oom::collect(jobs, job));
     let survives = restart == Outcome::Declined && has_survivors(jobs, job);
     // A power cut during this sync still leads to a restore. Other processes must not run on while
     // the record lacks the exit, because a checkpoint would lack it too.
@@ -104,28 +105,15 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     if let Some(record) = record.filter(|_| !survives && !has_processes(jobs, job)) {
         durable::sync(jobs, &record);
     }
-    let mut applies = false;
-    jobs.cluster.change_job(job, |r| {
-        applies = if restart == Outcome::Failed {
-            r.state == JobState::Starting
-        } else {
-            r.awaits_exit(pid)
-        };
-        if applies {
-            r.state = JobState::Finishing;
-            r.status = Some(code);
-            r.checkpoints.surviving_run = survives.then_some(r.restarts);
-            if r.has_exited_for_good() {
-                r.require_confirmation();
-            }
-        }
-    });
-    if !applies {
+    let event = match restart {
+        Outcome::Failed => Event::RestartFailed { status: code },
+        Outcome::Declined | Outcome::Handled => Event::Exited { pid, status: code, survives },
+    };
+    if !handle(jobs, (job, CURRENT_RUN), event, None) {
         return;
     }
     let note =
         lost.then(|| "the node that was running it failed".to_owned()).or(out_of_memory.flatten());
-    report::confirm(jobs, job, None);
     if let Some(session) = jobs.sessions.of_job(job) {
         // Its client is to learn of the write-back, unless that has to wait for other processes.
         if jobs.cluster.job(job).is_some_and(|it| it.has_copies()) && !has_processes(jobs, job) {
@@ -153,7 +141,7 @@ fn has_processes(jobs: &Jobs, job: u32) -> bool {
 /// Ends a job of this home whose command has exited, if it has no process left on any node.
 pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
     let ours = |r: &JobRecord| {
-        r.home == jobs.node.own() && r.state == JobState::Finishing && r.moving_to.is_none()
+        r.home == jobs.node.own() && r.state() == JobState::Finishing && r.moving_to.is_none()
     };
     if !jobs.cluster.job(job).as_ref().is_some_and(ours) || !report::confirm(jobs, job, None) {
         return;
@@ -189,20 +177,22 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
         // `job wait` must not return before the results are in place.
         && jobs.deliver_results.get().is_none_or(|deliver| deliver(job))
     {
-        conclude(jobs, job, JobState::Ended, None, |_| ());
+        handle(jobs, (job, record.restarts()), Event::Finished, None);
     }
 }
 
 /// Syncs the files of the empty run `seen`. If that has ever failed, the job is lost, which keeps
 /// its checkpoint and its copies.
 fn is_durable(jobs: &Arc<Jobs>, seen: &JobRecord) -> bool {
-    if seen.checkpoints.emptied_run != Some(seen.restarts) && seen.committed_exit().is_none() {
+    if seen.checkpoints.emptied_run != Some(seen.restarts()) && seen.committed_exit().is_none() {
         durable::sync(jobs, seen);
     }
-    let is_same = |now: &JobRecord| (now.restarts, now.state) == (seen.restarts, seen.state);
+    let is_same =
+        |now: &JobRecord| (now.restarts(), now.state()) == (seen.restarts(), seen.state());
     let Some(now) = jobs.cluster.job(seen.job).filter(is_same) else { return false };
     let Some(why) = now.sync_error() else { return true };
-    over(jobs, seen.job, JobState::Lost, Some(format!("its files cannot be synced: {why}")));
+    let reason = Some(format!("its files cannot be synced: {why}"));
+    handle(jobs, (seen.job, seen.restarts()), Event::Failed, reason);
     false
 }
 
@@ -212,7 +202,7 @@ fn is_durable(jobs: &Arc<Jobs>, seen: &JobRecord) -> bool {
 /// has survived its command, a majority must know of its end before anybody sees the results,
 /// because a takeover would otherwise run the job to a second end.
 fn commit_end(jobs: &Jobs, seen: &JobRecord) -> bool {
-    let (job, run) = (seen.job, Some(seen.restarts));
+    let (job, run) = (seen.job, Some(seen.restarts()));
     let (has_survived, has_quorum) =
         (seen.checkpoints.surviving_run == run, jobs.cluster.has_quorum());
     if has_survived && !has_quorum && jobs.cluster.others_may_decide(None) {
@@ -221,7 +211,8 @@ fn commit_end(jobs: &Jobs, seen: &JobRecord) -> bool {
     let emptied = {
         let mut state = jobs.cluster.state();
         let is_same = |now: &JobRecord| {
-            (now.restarts, now.state, now.moving_to) == (seen.restarts, JobState::Finishing, None)
+            (now.restarts(), now.state(), now.moving_to)
+                == (seen.restarts(), JobState::Finishing, None)
         };
         match state.jobs.get(job).cloned().filter(is_same) {
             Some(now) if now.checkpoints.emptied_run != run => {
@@ -241,60 +232,44 @@ pub(crate) fn may_run_elsewhere(jobs: &Jobs, job: u32) -> bool {
     replies.into_iter().any(|(_, reply)| !matches!(reply, Ok(false) | Err(CallError::Down)))
 }
 
-/// Ends a job of this home: replicates its final state and cleans up on all nodes.
-pub(crate) fn over(jobs: &Arc<Jobs>, job: u32, state: JobState, reason: Option<String>) {
-    conclude(jobs, job, state, reason, JobRecord::require_confirmation);
-}
-
-/// Like [`over`], but leaves it to `mark` whether a majority has yet to learn of the end.
-fn conclude(
+/// Passes an event of a run of this home to its state machine, replicates the record, and performs
+/// the effects. `reason` goes into the event log. Returns `false` if the event is refused.
+pub(crate) fn handle(
     jobs: &Arc<Jobs>,
-    job: u32,
-    state: JobState,
+    (job, run): (u32, u32),
+    event: Event,
     reason: Option<String>,
-    mark: impl FnOnce(&mut JobRecord),
-) {
-    let mut first = false;
-    let changed = jobs.cluster.change_job(job, |r| {
-        first = note_end(r, state, |r| kill_all(&cgroup::instances_of(job, r.restarts)));
-        if first && state != JobState::Fenced {
-            mark(r);
-        }
-    });
-    let Some(record) = changed.filter(|_| first) else {
-        return;
+) -> bool {
+    let mut state = jobs.cluster.state();
+    let Some((record, effects)) = state.jobs.apply(jobs.node.own(), (job, run), event) else {
+        return false;
     };
-    let restarts = record.restarts;
-    // Save the state before the init exits, or a restarted daemon would take the job for lost.
-    store::write(&jobs.cluster);
-    held::release_stopped(jobs, &record);
-    forget_logged(jobs, job, restarts);
-    jobs.lost().retain(|(of, _)| *of != job);
-    jobs.cluster.broadcast(ForgetJob { job, restarts });
-    if record.is_unconfirmed() {
-        report::confirm(jobs, job, reason);
-    } else {
-        report::note_event(jobs, &record, reason);
-    }
+    // While the table is locked, no other node can see the record.
+    let (at_once, later) =
+        effects.split_at(effects.iter().take_while(|it| **it == Effect::Kill).count());
+    perform(jobs, &record, at_once, None);
+    drop(state);
+    jobs.cluster.broadcast(UpdateJobs { records: vec![record.clone()] });
+    perform(jobs, &record, later, reason);
+    true
 }
 
-/// Records the end of a job, and returns `false` if it had already ended. A fenced job is killed
-/// first, because another node may restart it as soon as it sees the new state.
-fn note_end(record: &mut JobRecord, state: JobState, kill: impl FnOnce(&JobRecord)) -> bool {
-    if record.state.is_over() {
-        return false;
-    }
-    if state == JobState::Fenced {
-        if record.is_unconfirmed() {
-            (record.ending.unconfirmed_run, record.status) = (None, None);
-        } else if record.has_exited_for_good() && !record.is_service() {
-            // Its exit has been confirmed, and perhaps reported, since the caller has looked.
-            return false;
+fn perform(jobs: &Arc<Jobs>, record: &JobRecord, effects: Effects, mut reason: Option<String>) {
+    let (job, restarts) = (record.job, record.restarts());
+    for effect in effects {
+        match effect {
+            Effect::Kill => kill_all(&cgroup::instances_of(job, restarts)),
+            Effect::Store => store::write(&jobs.cluster),
+            Effect::CleanUp => {
+                held::release_stopped(jobs, record);
+                forget_logged(jobs, job, restarts);
+                jobs.lost().retain(|(of, _)| *of != job);
+                jobs.cluster.broadcast(ForgetJob { job, restarts });
+            }
+            Effect::Confirm => _ = report::confirm(jobs, job, reason.take()),
+            Effect::Report => report::note_event(jobs, record, reason.take()),
         }
-        kill(record);
     }
-    record.state = state;
-    true
 }
 
 /// Kills and cleans up the runs of a job up to `upto` on this node; later runs are left alone. No
@@ -406,10 +381,10 @@ fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
         }
         forget_logged(&jobs, job, upto);
         let Some(record) = jobs.cluster.job(job) else { return };
-        if record.home != jobs.node.own() || record.state.is_over() {
+        if record.home != jobs.node.own() || record.state().is_over() {
             return;
         }
-        if record.is_service() && record.restarts != upto {
+        if record.is_service() && record.restarts() != upto {
             // Its next run has begun here during the cleanup.
             return;
         }
@@ -419,14 +394,13 @@ fn init_gone(jobs: &Arc<Jobs>, init: &InitHandle) {
         if record.is_service() {
             return failure::fence(&jobs, job, "its init was killed");
         }
-        let killed = SIGNAL_BASE + libc::SIGKILL;
-        jobs.cluster.change_job(job, |r| r.status = r.status.or(Some(killed)));
         // End the job first, because a client may be slow to read the remaining output.
-        over(&jobs, job, JobState::Ended, Some("its init was killed".into()));
+        let event = Event::Terminated { status: KILLED };
+        handle(&jobs, (job, CURRENT_RUN), event, Some("its init was killed".into()));
         if let Some(session) = jobs.sessions.of_job(job) {
             session.finish(
                 &jobs,
-                killed,
+                KILLED,
                 Some("the job's init was killed, and all of its processes with it".into()),
             );
         }
@@ -450,38 +424,22 @@ pub(crate) fn signal(jobs: &Jobs, job: u32, signal: i32) -> anyhow::Result<bool>
 
 /// Marks a killed job that has no processes as ended, so that it is not restarted.
 pub(crate) fn killed(jobs: &Arc<Jobs>, job: u32) {
-    let Some(mut record) = jobs.cluster.job(job) else { return };
-    let status = SIGNAL_BASE + libc::SIGKILL;
-    if record.home == jobs.node.own() && !record.state.is_over() {
-        jobs.cluster.change_job(job, |r| {
-            r.status = r.status.or(Some(status));
-            r.note_kill(jobs.node.own());
-        });
-        over(jobs, job, JobState::Ended, Some("it was killed".into()));
+    let Some(record) = jobs.cluster.job(job) else { return };
+    let (event, reason) = (Event::Killed { by: jobs.node.own() }, Some("it was killed".into()));
+    if record.home == jobs.node.own() && !record.state().is_over() {
+        handle(jobs, (job, CURRENT_RUN), event, reason);
         // A client is still waiting if the command was about to be restarted. That of a finishing
         // job is getting the rest of its output, and then the command's own status.
-        let is_waiting = record.state != JobState::Finishing;
+        let is_waiting = record.state() != JobState::Finishing;
         if let Some(session) = jobs.sessions.of_job(job).filter(|_| is_waiting) {
             let jobs = jobs.clone();
-            tasks::spawn(move || session.finish(&jobs, status, None));
+            tasks::spawn(move || session.finish(&jobs, KILLED, None));
         }
         return;
     }
-    if record.state == JobState::Ended {
-        // It has ended during the request, and its status may have been reported.
-        report::confirm(jobs, job, None);
-        return;
-    }
-    if record.state != JobState::Lost {
-        record.require_confirmation();
-    }
-    record.note_kill(jobs.node.own());
-    record.state = JobState::Ended;
-    record.status = Some(status);
-    record.revision += 1;
-    record.note_end();
-    jobs.cluster.publish(record);
-    report::confirm(jobs, job, Some("it was killed".into()));
+    // If it has ended during the request, its status may have been reported, and has to stay.
+    let is_killed = jobs.cluster.publish_event(record, event);
+    report::confirm(jobs, job, reason.filter(|_| is_killed));
 }
 
 /// The ID of the process in an event of the module.
@@ -492,7 +450,7 @@ pub(crate) fn process(job: u32, pid: i32) -> ProcessId {
 /// Ends inits that were created while the news of their job's end was in transit.
 pub(crate) fn end_leftovers(jobs: &Arc<Jobs>) {
     for job in jobs.inits.jobs() {
-        let is_over = jobs.cluster.job(job).is_none_or(|record| record.state.is_over());
+        let is_over = jobs.cluster.job(job).is_none_or(|record| record.state().is_over());
         if let Some(init) = jobs.inits.get(job).filter(|_| is_over) {
             let jobs = jobs.clone();
             tasks::spawn(move || forget_logged(&jobs, job, init.instance.restarts));
@@ -504,7 +462,7 @@ pub(crate) fn finish_jobs(jobs: &Arc<Jobs>) {
     let finishing: Vec<u32> = {
         let state = jobs.cluster.state();
         let ours = state.jobs.all().filter(|r| r.home == jobs.node.own());
-        ours.filter(|r| r.state == JobState::Finishing).map(|r| r.job).collect()
+        ours.filter(|r| r.state() == JobState::Finishing).map(|r| r.job).collect()
     };
     for job in finishing {
         finish_if_empty(jobs, job);
@@ -526,47 +484,25 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_killed_before_others_may_start_it() {
-        let mut record = crate::cluster::record::tests::record(3, 0);
-        let mut killed = false;
-        let kill = |record: &JobRecord| killed = !record.state.is_over();
-        assert!(note_end(&mut record, JobState::Fenced, kill));
-        assert!(killed && record.state == JobState::Fenced);
-        let again = note_end(&mut record, JobState::Fenced, |_| panic!("it may run elsewhere"));
-        assert!(!again);
-    }
-
-    #[test]
-    fn only_an_unconfirmed_exit_can_be_fenced() {
-        let mut record = crate::cluster::record::tests::record(3, 0);
-        (record.restart, record.state) = (holon_api::request::Restart::Exec, JobState::Finishing);
-        assert!(!note_end(&mut record, JobState::Fenced, |_| ()));
-        record.require_confirmation();
-        assert!(note_end(&mut record, JobState::Fenced, |_| ()) && record.runs_again());
-    }
-
-    #[test]
     fn a_late_kill_leaves_the_status_alone() {
         let jobs = crate::daemon::tests::daemon().jobs.clone();
         let mut ended = crate::cluster::record::tests::record(3, 0);
-        (ended.state, ended.status) = (JobState::Ended, Some(0));
+        (ended.forge().state, ended.forge().status) = (JobState::Ended, Some(0));
         jobs.cluster.state().jobs.merge(ended);
         killed(&jobs, 3);
-        assert_eq!(jobs.cluster.job(3).and_then(|it| it.status), Some(0));
+        assert_eq!(jobs.cluster.job(3).and_then(|it| it.status()), Some(0));
     }
 
     #[test]
     fn a_killed_job_stays_ended() {
         let jobs = crate::daemon::tests::daemon().jobs.clone();
-        let fenced = JobRecord {
-            state: JobState::Fenced,
-            status: Some(245),
-            ..crate::cluster::record::tests::record(3, 0)
-        };
+        let fenced = crate::cluster::record::tests::record(3, 0)
+            .in_state(JobState::Fenced)
+            .forged(|life| life.status = Some(245));
         jobs.cluster.state().jobs.merge(fenced);
         killed(&jobs, 3);
-        over(&jobs, 3, JobState::Lost, None);
+        handle(&jobs, (3, CURRENT_RUN), Event::Failed, None);
         let record = jobs.cluster.job(3).expect("known");
-        assert_eq!((record.state, record.status), (JobState::Ended, Some(137)));
+        assert_eq!((record.state(), record.status()), (JobState::Ended, Some(137)));
     }
 }

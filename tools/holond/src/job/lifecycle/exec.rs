@@ -64,7 +64,7 @@ pub(crate) fn start(
         ApiError::new(Code::RunFailed, format!("cannot run a command in job {job}"), why)
     };
     let runs = |state| matches!(state, JobState::Running | JobState::Finishing);
-    let record = jobs.cluster.job(job).filter(|it| it.home == jobs.node.own() && runs(it.state));
+    let record = jobs.cluster.job(job).filter(|it| it.home == jobs.node.own() && runs(it.state()));
     let Some((record, init)) = record.zip(jobs.inits.get(job)) else {
         return Err(refuse(format!("it is not running on {}", jobs.node.name())));
     };

@@ -11,7 +11,8 @@ use crate::cluster::failover::evidence;
 use crate::cluster::failover::takeover::{self, Unclaimed};
 use crate::cluster::listener::Superseded;
 use crate::cluster::record::files::Location;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::life::{Event, CURRENT_RUN};
+use crate::cluster::record::JobRecord;
 use crate::cluster::requests::ResumeJob;
 use crate::host::time::now_rfc3339;
 use crate::host::{cgroup, systemd, tasks};
@@ -56,7 +57,7 @@ pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
     let arriving: Vec<_> = jobs.cluster.state().jobs.all().filter(is_arriving).cloned().collect();
     for record in arriving {
         let jobs = jobs.clone();
-        tasks::spawn(move || end::forget_logged(&jobs, record.job, record.restarts + 1));
+        tasks::spawn(move || end::forget_logged(&jobs, record.job, record.restarts() + 1));
     }
 }
 
@@ -64,7 +65,7 @@ pub(crate) fn fence_own(jobs: &Arc<Jobs>) {
 pub(crate) fn fence(jobs: &Arc<Jobs>, job: u32, reason: &str) {
     // The next run may begin here as soon as the record has changed.
     let session = jobs.sessions.of_job(job);
-    end::over(jobs, job, JobState::Fenced, Some(reason.into()));
+    end::handle(jobs, (job, CURRENT_RUN), Event::Fenced, Some(reason.into()));
     let has_exited = jobs.cluster.job(job).is_some_and(|it| it.has_exited_for_good());
     if let Some(session) = session.filter(|_| !has_exited) {
         session.lose(jobs, reason.into());
@@ -95,7 +96,7 @@ pub(crate) fn confirm_loss(jobs: &Jobs, job: u32, run: u32) -> Result<JobRecord,
     if systemd::shutdown_has_begun() {
         return Err(refuse("this node is shutting down"));
     }
-    let before = jobs.cluster.job(job).filter(|known| known.restarts + 1 == run);
+    let before = jobs.cluster.job(job).filter(|known| known.restarts() + 1 == run);
     let before = before.ok_or_else(|| refuse("this node has a record of a different run"))?;
     if let Some(why) =
         before.account.stranger(&jobs.node.config.name(before.home), jobs.node.name())
@@ -114,13 +115,13 @@ pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError
     let job = record.job;
     let refuse = |why: &str| cannot_restart(job, why);
     // An abandoned move to this node may have left an init with the number of the new run.
-    end::forget(jobs, job, record.restarts).map_err(|error| refuse(&format!("{error:#}")))?;
+    end::forget(jobs, job, record.restarts()).map_err(|error| refuse(&format!("{error:#}")))?;
     takeover::claim(&jobs.cluster, record).map_err(|why| {
         if why == Unclaimed::Unaccepted {
             let cause = condition::defect(&jobs.cluster).unwrap_or_else(|| why.to_string());
             let cause = format!("on {}: {cause}", jobs.node.name());
             jobs.cluster.state().jobs.note_failed_claim(record, cause);
-            end::over(jobs, job, record.when_lost(), Some(why.to_string()));
+            end::handle(jobs, (job, record.restarts()), Event::Abandoned, Some(why.to_string()));
         }
         refuse(&why.to_string())
     })
@@ -129,20 +130,21 @@ pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError
 /// Makes this node the new home of a job, and restarts it.
 pub(crate) fn taken_over(jobs: &Arc<Jobs>, proposed: JobRecord) -> Result<(), ApiError> {
     let job = proposed.job;
-    let before = confirm_loss(jobs, job, proposed.restarts)?;
+    let before = confirm_loss(jobs, job, proposed.restarts())?;
     if !before.runs_again() {
         return Err(cannot_restart(job, "its command has exited"));
     }
     if !before.checkpoints.is_unused() {
         // The coordinator has missed the job's first checkpoint, or runs an older release.
-        let request = ResumeJob { job, restarts: before.restarts };
+        let request = ResumeJob { job, restarts: before.restarts() };
         let reply = jobs.cluster.call(jobs.node.own(), &request, takeover::RESUME_TIME);
         return reply.map(drop).map_err(|error| cannot_restart(job, &error.to_string()));
     }
     // The coordinator may have missed an update.
-    let mut record = takeover::next_run(&before, jobs.node.own());
+    let mut record = before.next_run(jobs.node.own(), None);
     // After a failed claim, `before` has the service of the last grant, which knows nothing of it.
-    if let Some(seen) = proposed.service.filter(|_| proposed.revision == record.revision) {
+    let is_current = proposed.revision() == record.revision();
+    if let Some(seen) = proposed.service.filter(|_| is_current) {
         record.change_service(|it| it.failed_on = seen.failed_on);
     }
     // Like any restarted job, it uses the disk of its new home.
@@ -161,7 +163,8 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, proposed: JobRecord) -> Result<(), Ap
         });
     }
     let Some(mut spec) = record.spec.as_deref().cloned() else {
-        end::over(jobs, job, JobState::Lost, Some("its record contains no command".into()));
+        let reason = Some("its record contains no command".into());
+        end::handle(jobs, (job, record.restarts()), Event::Failed, reason);
         return Ok(());
     };
     // The terminal and the client went down with the old home.
@@ -175,8 +178,8 @@ pub(crate) fn taken_over(jobs: &Arc<Jobs>, proposed: JobRecord) -> Result<(), Ap
         Err(error) => {
             // If the cause is this node's shutdown or lease, another one can start the job.
             let is_local = systemd::shutdown_is_near() || super::fence::is_revoked(jobs, job);
-            let state = if is_local { JobState::Fenced } else { JobState::Lost };
-            end::over(jobs, job, state, Some(error.to_string()));
+            let event = if is_local { Event::Fenced } else { Event::Failed };
+            end::handle(jobs, (job, record.restarts()), event, Some(error.to_string()));
         }
     }
     result.map(drop)
@@ -188,7 +191,7 @@ pub(crate) fn on_peer_down(jobs: &Arc<Jobs>, slot: u32) {
     fence_own(jobs);
     let orphans = jobs.cluster.state().jobs.alive_at(slot);
     // If this node was to become a job's home, it has an init for the next run.
-    let last_run = |r: &JobRecord| r.restarts + u32::from(r.moving_to.is_some());
+    let last_run = |r: &JobRecord| r.restarts() + u32::from(r.moving_to.is_some());
     let leftovers: Vec<(u32, u32)> = orphans.iter().map(|r| (r.job, last_run(r))).collect();
     let jobs = jobs.clone();
     tasks::spawn(move || end_all(&jobs, &leftovers));
@@ -213,6 +216,7 @@ pub(crate) fn on_superseded(jobs: &Arc<Jobs>, run: Superseded) {
 mod tests {
     use super::*;
     use crate::cluster::record::tests::record;
+    use crate::cluster::record::JobState;
     use crate::cluster::service::Service;
 
     #[test]
@@ -220,12 +224,12 @@ mod tests {
         let jobs = crate::daemon::tests::daemon().jobs.clone();
         let service = Some(Box::new(Service { stays: true, ..Service::default() }));
         let restart = holon_api::request::Restart::Exec;
-        let fenced = JobRecord { state: JobState::Fenced, restart, service, ..record(3, 0) };
+        let fenced = JobRecord { restart, service, ..record(3, 0) }.in_state(JobState::Fenced);
         jobs.cluster.state().jobs.merge(fenced.clone());
-        claim(&jobs, &takeover::next_run(&fenced, 0)).expect_err("it has no disk");
+        claim(&jobs, &fenced.next_run(0, None)).expect_err("it has no disk");
         let after = jobs.cluster.job(3).expect("known");
-        let service = after.service.expect("a service");
-        assert_eq!((after.state, service.stays), (JobState::Fenced, false));
+        let service = after.service.clone().expect("a service");
+        assert_eq!((after.state(), service.stays), (JobState::Fenced, false));
         assert_eq!(service.failed_on, [0]);
         assert!(service.last_failure.is_some_and(|it| it.contains("cannot write the job table")));
     }

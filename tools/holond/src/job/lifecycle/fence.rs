@@ -65,9 +65,9 @@ fn needs_fence(record: &JobRecord) -> bool {
 fn catch_up(jobs: &Arc<Jobs>) -> MutexGuard<'_, State> {
     let mut state = jobs.fences.0.lock();
     let Some(status) = lease::refresh(&jobs.cluster) else { return state };
-    let is_ours = |it: &&JobRecord| it.home == jobs.node.own() && !it.state.is_over();
-    let run = |it: &JobRecord| it.runs_again().then_some((it.job, it.restarts));
-    let is_starting = |it: &&JobRecord| it.is_service() && it.state == JobState::Starting;
+    let is_ours = |it: &&JobRecord| it.home == jobs.node.own() && !it.state().is_over();
+    let run = |it: &JobRecord| it.runs_again().then_some((it.job, it.restarts()));
+    let is_starting = |it: &&JobRecord| it.is_service() && it.state() == JobState::Starting;
     let (runs, starting) = {
         let table = &jobs.cluster.state().jobs;
         let ours = || table.all().filter(is_ours);
@@ -147,7 +147,7 @@ pub(crate) fn review(jobs: &Arc<Jobs>) {
         }
     }
     let cluster = jobs.cluster.state();
-    let is_ours = |it: &JobRecord| it.home == jobs.node.own() && !it.state.is_over();
+    let is_ours = |it: &JobRecord| it.home == jobs.node.own() && !it.state().is_over();
     state
         .armed
         .retain(|job, _| present.contains(job) || cluster.jobs.get(*job).is_some_and(is_ours));

@@ -54,7 +54,7 @@ fn shared_job(jobs: &Jobs, uid: u32) -> Option<JobRecord> {
     let logins = state.jobs.all().filter(|it| it.is_login && it.home == jobs.node.own());
     // A job that a drain has brought here does not see this node's files.
     let logins = logins.filter(|it| it.uses_home_disk() && it.moving_to.is_none());
-    let live = logins.filter(|it| matches!(it.state, JobState::Running | JobState::Finishing));
+    let live = logins.filter(|it| matches!(it.state(), JobState::Running | JobState::Finishing));
     live.filter(|it| it.account.uid == uid).max_by_key(|it| &it.started).cloned()
 }
 
@@ -78,7 +78,7 @@ fn join(
     jobs.note_activity();
     match start::spawn(jobs, &init, &spec, account, &streams) {
         Ok(pid) => Ok(Some(ProcessId { job, pid })),
-        Err(_) if jobs.cluster.job(job).is_none_or(|now| now.state.is_over()) => Ok(None),
+        Err(_) if jobs.cluster.job(job).is_none_or(|now| now.state().is_over()) => Ok(None),
         Err(error) => Err(error),
     }
 }
@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn only_the_users_live_login_job_on_this_node_is_joined() {
         let jobs = crate::daemon::tests::daemon().jobs.clone();
-        let login = |job, home, state| JobRecord { is_login: true, state, ..record(job, home) };
+        let login =
+            |job, home, state| JobRecord { is_login: true, ..record(job, home) }.in_state(state);
         // The previous release does not mark its logins.
         for other in [record(1, 0), login(2, 1, JobState::Running), login(3, 0, JobState::Ended)] {
             jobs.cluster.state().jobs.merge(other);

@@ -66,8 +66,8 @@ pub(crate) fn release_all() {
 fn uses_files_of(record: &JobRecord, slot: u32) -> bool {
     match record.disk_node() {
         // A job that counts as lost is still running if its temporary home was only cut off.
-        Some(disk) => disk == slot && record.state != JobState::Ended,
-        None => record.home == slot && record.uses_home_disk() && !record.state.is_over(),
+        Some(disk) => disk == slot && record.state() != JobState::Ended,
+        None => record.home == slot && record.uses_home_disk() && !record.state().is_over(),
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn only_the_node_with_a_jobs_files_needs_a_session() {
         let nodes = |job: JobRecord| [0, 1].map(|slot| uses_files_of(&job, slot));
-        let job = |state, files| JobRecord { state, files, ..record(7, 0) };
+        let job = |state, files| JobRecord { files, ..record(7, 0) }.in_state(state);
         assert_eq!(nodes(job(JobState::Starting, Location::Local)), [true, false]);
         assert_eq!(nodes(job(JobState::Finishing, Location::Local)), [true, false]);
         assert_eq!(nodes(job(JobState::Ended, Location::Local)), [false, false]);

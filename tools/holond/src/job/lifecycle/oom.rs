@@ -4,7 +4,7 @@
 //! the job's cgroup and reports a change to the job's home. The home stores the counts in the job
 //! record and logs the event, so a repeated report, for example after a daemon restart, is ignored.
 
-use crate::cluster::record::JobRecord;
+use crate::cluster::record::life::{Event, CURRENT_RUN};
 use crate::host::cgroup;
 use crate::job::requests::{OomKilled, ReportOom};
 use crate::job::Jobs;
@@ -44,15 +44,7 @@ pub(crate) fn report(jobs: &Arc<Jobs>, job: u32) {
 
 /// On the home: records that `count` processes of a job have been killed so far on node `slot`.
 pub(crate) fn record(jobs: &Arc<Jobs>, job: u32, slot: u32, count: u64) {
-    let is_new = |record: JobRecord| !record.oom_kills.contains(&(slot, count));
-    if !jobs.cluster.job(job).is_some_and(is_new) {
-        return;
-    }
-    let update = |record: &mut JobRecord| {
-        record.oom_kills.retain(|(of, _)| *of != slot);
-        record.oom_kills.push((slot, count));
-    };
-    if jobs.cluster.change_job(job, update).is_some() {
+    if jobs.cluster.apply((job, CURRENT_RUN), Event::OomKilled { slot, count }).is_some() {
         jobs.node.note(EventRow {
             kind: EventKind::OutOfMemory.into(),
             job: Some(job),
@@ -67,7 +59,7 @@ pub(crate) fn record(jobs: &Arc<Jobs>, job: u32, slot: u32, count: u64) {
 /// has struck the job on any node.
 pub(crate) fn collect(jobs: &Arc<Jobs>, job: u32) -> Option<String> {
     jobs.cluster.call_each(&jobs.cluster.all_up(), &ReportOom { job }, QUERY_TIME);
-    let (slot, count) = *jobs.cluster.job(job)?.oom_kills.last()?;
+    let (slot, count) = *jobs.cluster.job(job)?.oom_kills().last()?;
     Some(describe(jobs, slot, count))
 }
 

@@ -61,7 +61,7 @@ pub(crate) fn problem<'a>(
     }
     let (mut jobs, mut own, mut specs) = (0, 0, new.spec_len());
     // A fenced job counts, because it is about to be restarted.
-    let counts = |r: &&JobRecord| !r.state.is_over() || r.state == JobState::Fenced;
+    let counts = |r: &&JobRecord| !r.state().is_over() || r.state() == JobState::Fenced;
     for record in all.into_iter().filter(counts) {
         jobs += 1;
         if record.account.uid == account.uid {
@@ -104,11 +104,13 @@ mod tests {
 
     #[test]
     fn no_user_fills_the_replicated_log() {
-        let job = |uid, len| JobRecord {
-            restart: Restart::Exec,
-            state: JobState::Lost,
-            carried: vec![Carried::new("x".repeat(len).as_ref(), 0, false)],
-            ..of(uid, 1)
+        let job = |uid, len| {
+            JobRecord {
+                restart: Restart::Exec,
+                carried: vec![Carried::new("x".repeat(len).as_ref(), 0, false)],
+                ..of(uid, 1)
+            }
+            .in_state(JobState::Lost)
         };
         let all = vec![job(1000, 100 << 10); 41];
         let why = |new: JobRecord| problem(all.iter(), &new.account, &new);
@@ -134,9 +136,9 @@ mod tests {
             assert_eq!(own, wanted, "{uid}");
         }
         let new = of(0, 1);
-        all[0].state = JobState::Fenced;
+        all[0].forge().state = JobState::Fenced;
         assert!(problem(all.iter(), &new.account, &new).is_some(), "it will run again");
-        all[0].state = JobState::Ended;
+        all[0].forge().state = JobState::Ended;
         assert_eq!(problem(all.iter(), &new.account, &new), None, "one has ended");
     }
 }

@@ -48,7 +48,7 @@ pub(crate) fn signal_without_command(jobs: &Jobs, job: u32, signal: i32) {
 
 /// Whether a job is restartable, has not ended, and has not been told to end.
 pub(crate) fn is_wanted(jobs: &Jobs, job: u32) -> bool {
-    let is_restartable = |it: JobRecord| it.restart == Restart::Exec && !it.state.is_over();
+    let is_restartable = |it: JobRecord| it.restart == Restart::Exec && !it.state().is_over();
     jobs.cluster.job(job).is_some_and(is_restartable)
         && !jobs.inits.get(job).is_some_and(|init| init.stop_requested.load(Ordering::Acquire))
 }
@@ -56,9 +56,9 @@ pub(crate) fn is_wanted(jobs: &Jobs, job: u32) -> bool {
 /// Whether the job is still in the restart that began with `record`. During the waits it can be
 /// ended, or fenced and taken over, even by this node.
 fn is_same_run(jobs: &Jobs, record: &JobRecord) -> bool {
-    let run = |it: &JobRecord| (it.home, it.restarts);
+    let run = |it: &JobRecord| (it.home, it.restarts());
     let current = jobs.cluster.job(record.job);
-    current.is_some_and(|it| it.state == JobState::Starting && run(&it) == run(record))
+    current.is_some_and(|it| it.state() == JobState::Starting && run(&it) == run(record))
 }
 
 /// Whether the restart that began with `record` is to continue.
@@ -104,7 +104,7 @@ pub(crate) fn attempt(jobs: &Arc<Jobs>, job: u32, pid: u32) -> Outcome {
 /// last of them, because the next one would preserve the damage.
 pub(crate) fn on_partial_loss(jobs: &Arc<Jobs>, job: u32) {
     let record = jobs.cluster.job(job).filter(|it| it.checkpoints.every_ms.is_some());
-    let Some(JobRecord { main_pid, home, .. }) = record else { return };
+    let Some((main_pid, home)) = record.map(|it| (it.main_pid(), it.home)) else { return };
     let jobs = jobs.clone();
     if home != jobs.node.own() {
         tasks::spawn(move || report_loss(&jobs, job));
@@ -122,7 +122,7 @@ pub(crate) fn on_partial_loss(jobs: &Arc<Jobs>, job: u32) {
 /// Tells a job's home of a loss that only this node has seen.
 fn report_loss(jobs: &Jobs, job: u32) {
     let Some(run) = jobs.inits.get(job).map(|init| init.instance.restarts) else { return };
-    let is_current = |it: &JobRecord| it.restarts == run && !it.state.is_over();
+    let is_current = |it: &JobRecord| it.restarts() == run && !it.state().is_over();
     while let Some(record) = jobs.cluster.job(job).filter(is_current) {
         match jobs.cluster.call(record.home, &ReportLoss { job, run }, QUERY_TIME) {
             // Its daemon may be restarting.
@@ -213,14 +213,15 @@ mod tests {
     fn jobs_with(change: impl FnOnce(&mut JobRecord)) -> Arc<Jobs> {
         let jobs = crate::daemon::tests::daemon().jobs.clone();
         let mut record = record(3, 0);
-        (record.restart, record.state, record.main_pid) = (Restart::Exec, JobState::Running, PID);
+        (record.restart, record.forge().state, record.forge().main_pid) =
+            (Restart::Exec, JobState::Running, PID);
         change(&mut record);
         jobs.cluster.state().jobs.merge(record);
         jobs
     }
 
     fn state(jobs: &Jobs) -> JobState {
-        jobs.cluster.job(3).expect("known").state
+        jobs.cluster.job(3).expect("known").state()
     }
 
     #[test]
@@ -232,7 +233,9 @@ mod tests {
     #[test]
     fn a_second_report_of_an_exit_leaves_the_next_run_alone() {
         for next in [JobState::Starting, JobState::Running] {
-            let jobs = jobs_with(|record| (record.state, record.main_pid) = (next, PID + 1));
+            let jobs = jobs_with(|record| {
+                (record.forge().state, record.forge().main_pid) = (next, PID + 1)
+            });
             assert_eq!(attempt(&jobs, 3, PID), Outcome::Declined);
             end::main_ended(&jobs, 3, PID, 0);
             assert_eq!(state(&jobs), next);
@@ -247,10 +250,12 @@ mod tests {
 
     #[test]
     fn a_restart_does_not_continue_after_a_takeover() {
-        let jobs = jobs_with(|record| (record.state, record.restarts) = (JobState::Starting, 1));
+        let jobs = jobs_with(|record| {
+            (record.forge().state, record.forge().restarts) = (JobState::Starting, 1)
+        });
         let current = jobs.cluster.job(3).expect("known");
         assert!(is_pending(&jobs, &current));
-        assert!(!is_pending(&jobs, &JobRecord { restarts: 0, ..current.clone() }));
+        assert!(!is_pending(&jobs, &current.clone().in_run(0)));
         assert!(!is_pending(&jobs, &JobRecord { home: 1, ..current }));
     }
 
@@ -258,7 +263,8 @@ mod tests {
     fn a_partial_loss_restarts_a_finishing_job_only_if_it_survives_its_command() {
         for (run, next) in [(None, JobState::Finishing), (Some(0), JobState::Fenced)] {
             let jobs = jobs_with(|record| {
-                (record.state, record.files) = (JobState::Finishing, Location::Displaced(1));
+                (record.forge().state, record.files) =
+                    (JobState::Finishing, Location::Displaced(1));
                 record.checkpoints.surviving_run = run;
             });
             attempt(&jobs, 3, PID);

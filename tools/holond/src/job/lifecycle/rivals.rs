@@ -43,7 +43,7 @@ impl FindRivals {
             Some(name) => format!("job {job} is already named {name}"),
             None => format!("job {job} has the address {}", ip?),
         };
-        Some(Rival { may_yield: other.state == JobState::Starting && job > self.job, why })
+        Some(Rival { may_yield: other.state() == JobState::Starting && job > self.job, why })
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn problem(jobs: &Jobs, record: &JobRecord) -> Option<String> {
     };
     // A service that is stopped or between two runs has no home that would answer for it.
     let rests =
-        |it: &&JobRecord| it.is_service() && it.state == JobState::Fenced && it.job != record.job;
+        |it: &&JobRecord| it.is_service() && it.state() == JobState::Fenced && it.job != record.job;
     let resting = jobs.cluster.state().jobs.all().filter(rests).find_map(|it| request.conflict(it));
     if let Some(rival) = resting {
         return Some(rival.why);
@@ -94,7 +94,7 @@ mod tests {
     use crate::rpc::{CallError, Envelope};
 
     fn nightly(job: u32, home: u32) -> JobRecord {
-        JobRecord { name: Some("nightly".into()), state: JobState::Starting, ..record(job, home) }
+        JobRecord { name: Some("nightly".into()), ..record(job, home) }.in_state(JobState::Starting)
     }
 
     /// Checks `ours` on slot 0. Slot 1 has `theirs`, which enters the state `then` after the first
@@ -109,7 +109,7 @@ mod tests {
                 return Err(CallError::TimedOut);
             }
             let reply = peer.handlers.handle(request, Envelope { from: 0, blob: Vec::new() });
-            peer.state().jobs.change(job, |it| it.state = then);
+            peer.state().jobs.change(job, |it| it.forge().state = then);
             Ok(reply)
         };
         assert!(jobs.cluster.fake_peers.set(Box::new(peers)).is_ok());
@@ -128,7 +128,7 @@ mod tests {
     fn a_stopped_service_keeps_its_name() {
         let jobs = daemon_in(3, 0).jobs.clone();
         let (state, service) = (JobState::Fenced, Some(Box::default()));
-        let stopped = JobRecord { state, service, ..nightly(7, 1) };
+        let stopped = JobRecord { service, ..nightly(7, 1) }.in_state(state);
         jobs.cluster.state().jobs.merge(stopped.clone());
         assert_eq!(
             problem(&jobs, &nightly(8, 0)).as_deref(),

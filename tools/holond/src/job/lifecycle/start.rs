@@ -6,7 +6,8 @@ use crate::cluster::nodes::load;
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::checkpoints::Checkpoints;
 use crate::cluster::record::files::Location;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::life::{Event, Life, CURRENT_RUN};
+use crate::cluster::record::JobRecord;
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::service::Service;
 use crate::cluster::table::store;
@@ -131,11 +132,9 @@ pub(crate) fn with_new_record<T>(
         false => check_unique(jobs, &record).and_then(|()| begin(&record, spec)),
     };
     if let Err(error) = &result {
-        jobs.cluster.change_job(job, |r| {
-            r.state = JobState::Ended;
-            r.status = Some(i32::from(error.code.status()));
-        });
-        end::forget_logged(jobs, job, record.restarts);
+        let status = error.code.status().into();
+        jobs.cluster.apply((job, CURRENT_RUN), Event::StartFailed { status });
+        end::forget_logged(jobs, job, record.restarts());
     }
     number::draw_ahead(&jobs.cluster, job);
     result
@@ -184,13 +183,9 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
             && spec.service.is_none()
             && every_ms.is_none(),
         command: command_line(&spec.argv),
-        state: JobState::Starting,
-        main_pid: 0,
+        life: Life::default(),
         started: now_rfc3339(),
         taken_over: None,
-        restarts: 0,
-        revision: 0,
-        status: None,
         // Without the command, not even an older release can start the job from its beginning.
         spec: (spec.restart == Restart::Exec && every_ms.is_none()).then(|| Box::new(spec.clone())),
         checkpoints: Checkpoints {
@@ -202,7 +197,6 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         },
         has_log: spec.detach,
         output_dropped: false,
-        oom_kills: Vec::new(),
         name: spec.name.clone(),
         resources: spec.resources,
         limits: spec.limits.clone(),
@@ -213,7 +207,6 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         hostname: None,
         moves: 0,
         moved_in_run: 0,
-        ended: None,
         moving_to: None,
         both_fence: false,
         stays_away: false,
@@ -226,7 +219,6 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         cpu: Default::default(),
         service: spec.service.clone().map(Service::new).map(Box::new),
         failing: None,
-        ending: Default::default(),
         unknown: Default::default(),
     }
 }
@@ -304,7 +296,7 @@ pub(crate) fn note_started(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
     };
     let restored = record.checkpoints.last.as_ref().filter(|_| record.is_restored_run());
     let restored = restored.map(|last| last.row(&jobs.node.config));
-    let kind = match record.restarts {
+    let kind = match record.restarts() {
         0 => EventKind::JobStarted,
         _ if restored.is_some() => EventKind::JobRestored,
         _ => EventKind::JobRestarted,
@@ -346,7 +338,9 @@ pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiErr
     let streams =
         jobs.restartables.streams(job).ok_or_else(|| cant("it was ended while it was starting"))?;
     let raw = [0, 1, 2].map(|i: usize| streams[i].as_raw_fd());
-    jobs.cluster.state().jobs.change_own(jobs.node.own(), job, |r| r.restarts += 1);
+    let run = (job, record.restarts());
+    let next = jobs.cluster.state().jobs.apply(jobs.node.own(), run, Event::Respawning);
+    next.ok_or_else(|| cant("it was ended while it was starting"))?;
     let pid = spawn(jobs, &init, &spec, &record.command_account(), &raw)?;
     match note_started(jobs, job, pid) {
         true => Ok(()),
@@ -363,7 +357,7 @@ fn streams(
     fds: Vec<OwnedFd>,
 ) -> Result<(Stdio, Option<Purpose>)> {
     let JobRecord { job, account, .. } = record;
-    let is_again = record.restarts > 0;
+    let is_again = record.restarts() > 0;
     Ok(match spec.terminal {
         _ if has_client => (stdio::attended(spec, account.uid, fds)?, Some(Purpose::Foreground)),
         Some(size) => {
@@ -388,7 +382,7 @@ pub(crate) fn set_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
         workspace::enter(mount, spec);
     }
     if record.is_service() {
-        Environment(&mut spec.env).set("HOLON_EPOCH", record.restarts.to_string());
+        Environment(&mut spec.env).set("HOLON_EPOCH", record.restarts().to_string());
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
 }
 
 fn write(cluster: &Cluster, request: &WriteFinalLog, bytes: &[u8]) -> Result<()> {
-    let record = cluster.job(request.job).filter(|it| it.restarts == request.run);
+    let record = cluster.job(request.job).filter(|it| it.restarts() == request.run);
     let account = record.context("this node has a record of a different run")?.account;
     let path = path(request.job);
     // Job numbers are reused.
@@ -83,7 +83,7 @@ fn send(cluster: &Cluster, record: &JobRecord, to: u32) -> Result<FinalLog> {
         chunk.truncate((mark.len - offset) as usize);
         log.read_exact_at(&mut chunk, offset)?;
         let request =
-            WriteFinalLog { job: record.job, run: record.restarts, offset, end: mark.len };
+            WriteFinalLog { job: record.job, run: record.restarts(), offset, end: mark.len };
         let written = cluster.call_with_blob(to, &request, &chunk, ACTION_TIME);
         written.map_err(|error| anyhow!("{}: {error}", cluster.node.config.name(to)))?;
     }

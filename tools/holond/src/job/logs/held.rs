@@ -68,7 +68,7 @@ pub(crate) fn release_rest(jobs: &Jobs, job: u32) -> bool {
 
 /// Lets the clients of a tandem job see their connections end, if it was stopped without an exit.
 pub(crate) fn release_stopped(jobs: &Jobs, record: &JobRecord) {
-    let is_stopped = record.state == JobState::Ended && record.committed_exit().is_none();
+    let is_stopped = record.state() == JobState::Ended && record.committed_exit().is_none();
     if record.checkpoints.tandem
         && is_stopped
         && jobs.cluster.has_quorum()
@@ -79,21 +79,22 @@ pub(crate) fn release_stopped(jobs: &Jobs, record: &JobRecord) {
 }
 
 fn commit_exit(jobs: &Jobs, record: &JobRecord) -> Option<CommittedExit> {
-    let is_final = record.home == jobs.node.own() && record.state == JobState::Finishing;
+    let is_final = record.home == jobs.node.own() && record.state() == JobState::Finishing;
     if !is_final || !jobs.cluster.has_quorum() {
         return None;
     }
     let copy = record.checkpoints.final_log;
     let copy = copy.unwrap_or_else(|| final_log::replicate(&jobs.cluster, record));
     // It may have been fenced during the copy.
-    let is_same = |it: &JobRecord| (it.restarts, it.state) == (record.restarts, record.state);
+    let is_same =
+        |it: &JobRecord| (it.restarts(), it.state()) == (record.restarts(), record.state());
     let changed = jobs.cluster.change_job(record.job, |it| {
         if is_same(it) {
             it.checkpoints.final_log = Some(copy);
         }
     });
     takeover::is_accepted(&jobs.cluster, &changed.filter(is_same)?).then_some(())?;
-    let exit = CommittedExit { run: record.restarts, time: now_rfc3339() };
+    let exit = CommittedExit { run: record.restarts(), time: now_rfc3339() };
     jobs.cluster.change_job(record.job, |it| it.checkpoints.exit = Some(exit.clone()))?;
     Some(exit)
 }

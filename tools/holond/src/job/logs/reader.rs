@@ -127,7 +127,7 @@ fn open(jobs: &Jobs, job: u32) -> io::Result<(JobRecord, File)> {
 
 /// A former home has output that was never committed, and a restore has only a part of the log.
 fn has_valid_log(record: &JobRecord, node: u32) -> bool {
-    record.home == node && !(record.is_restored_run() && record.state == JobState::Starting)
+    record.home == node && !(record.is_restored_run() && record.state() == JobState::Starting)
 }
 
 /// Like [`read`], for a job with `--hold-output`.
@@ -341,9 +341,9 @@ pub(crate) mod tests {
     fn a_log_is_not_read_while_it_is_restored() {
         let mut record = crate::cluster::record::tests::record(3, 0);
         record.checkpoints.restored =
-            Some(Restored { run: record.restarts, number: 1, log_len: 9 });
+            Some(Restored { run: record.restarts(), number: 1, log_len: 9 });
         assert!(has_valid_log(&record, 0) && !has_valid_log(&record, 1));
-        record.state = JobState::Starting;
+        record.forge().state = JobState::Starting;
         assert!(!has_valid_log(&record, 0));
     }
 

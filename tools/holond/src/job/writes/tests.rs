@@ -234,7 +234,7 @@ fn a_write_back_is_the_work_of_its_job_and_a_restart_loses_nothing() {
 
 #[test]
 fn a_lost_job_keeps_its_history_only_for_a_restore_or_a_write_back() {
-    let lost = JobRecord { state: JobState::Lost, ..record(7, 0) };
+    let lost = record(7, 0).in_state(JobState::Lost);
     assert!(needs_history(&record(7, 0)) && !needs_history(&lost));
     let mut saved = lost.clone();
     saved.checkpoints.last = Some(Stored::default());

@@ -124,7 +124,7 @@ impl Ancestor {
         let Stored { number, taken, .. } = record.checkpoints.last.clone()?;
         let stubs = listing.iter().filter(|it| it.1.is_stub()).map(|it| it.0.as_os_str().into());
         Some(Self {
-            run: record.restarts,
+            run: record.restarts(),
             number,
             taken,
             restored: crate::host::time::now_rfc3339(),
@@ -204,7 +204,7 @@ impl<'a> Inquiry<'a> {
         };
         let is_other = |it: &JobRecord| {
             it.job != record.job
-                && it.ended.as_deref().is_none_or(|ended| time_of(ended) >= started)
+                && it.ended().is_none_or(|ended| time_of(ended) >= started)
                 && it.carried.iter().any(overlaps)
         };
         let is_shared = it.cluster.state().jobs.all().any(is_other);

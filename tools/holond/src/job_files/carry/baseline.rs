@@ -185,7 +185,7 @@ impl Baseline {
 
     /// That of a job which is leaving the original.
     pub(super) fn of_departure(listing: &Listing, record: &JobRecord) -> Self {
-        let (run, checkpoint) = (record.restarts, record.checkpoints.number());
+        let (run, checkpoint) = (record.restarts(), record.checkpoints.number());
         let epoch = Epoch { run, checkpoint, is_restored: false };
         Self { epoch: Some(epoch), ..Self::of(listing) }
     }

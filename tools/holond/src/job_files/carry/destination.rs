@@ -217,7 +217,7 @@ fn open(it: &JobFiles, request: OpenDirectory, from: u32) -> Result<Id> {
     };
     let (encoded, listing) = Default::default();
     let is_portable = purpose == Purpose::Arrival && record.files_at(it.node.own()).is_portable();
-    let fallback = is_portable.then_some((job, record.restarts, index));
+    let fallback = is_portable.then_some((job, record.restarts(), index));
     let destination =
         Destination { target, purpose, encoded, listing, is_exact: false, is_asked, fallback };
     let destination = Arc::new(Mutex::new(Some(destination)));
@@ -235,7 +235,7 @@ fn own_target(
     purpose: &Purpose,
 ) -> Result<Target> {
     merge::take(&it.cluster, vec![record.clone()]);
-    let state = |it: &JobRecord| (it.restarts, it.carried.get(index).map(|it| it.copy_on));
+    let state = |it: &JobRecord| (it.restarts(), it.carried.get(index).map(|it| it.copy_on));
     let is_current = it.cluster.job(record.job).is_some_and(|now| state(&now) == state(record));
     ensure!(is_current, "it has a newer record of the job");
     let (place, carried) = (Place::of(&it.node, record, index), &record.carried[index]);

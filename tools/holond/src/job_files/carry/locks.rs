@@ -171,7 +171,9 @@ pub(super) fn update(it: &JobFiles, job: u32) {
         !has_ended(it) && it.moving_to.is_some_and(|to| to == own || it.home == own)
     };
     let is_away = |it: &JobRecord| {
-        it.state != JobState::Starting && !it.has_lost_copies() && it.carried.iter().any(is_awaited)
+        it.state() != JobState::Starting
+            && !it.has_lost_copies()
+            && it.carried.iter().any(is_awaited)
     };
     match it.cluster.job(job) {
         // The move decides when the locks change hands.

@@ -39,7 +39,7 @@ pub(super) fn rescue(it: &JobFiles, directory: &Path, now: Option<&JobRecord>) -
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         json => serde_json::from_slice(&json?)?,
     };
-    let losses = |it: &JobRecord| it.restarts.saturating_sub(it.moves);
+    let losses = |it: &JobRecord| it.restarts().saturating_sub(it.moves);
     if now.is_some_and(|now| losses(now) <= losses(&then) || now.has_copy_on(it.node.own())) {
         return Ok(());
     }

@@ -191,7 +191,7 @@ pub(crate) fn prepare(it: &JobFiles, record: &JobRecord) -> Result<Vec<CarriedMo
         };
         let check = || {
             let has_failed =
-                it.carried.conflicted.lock().contains(&(record.job, record.restarts, index));
+                it.carried.conflicted.lock().contains(&(record.job, record.restarts(), index));
             ensure!(!has_failed, "its changes conflict with others");
             usable_original(it, record, index, false)?.check_readable()
         };

@@ -299,7 +299,7 @@ impl Original {
             listing: &original,
             is_torn: &|path| baseline.is_torn(path),
             // Since a checkpoint, the lost run may have given a number to another file.
-            trusts_numbers: !self.is_rollback && self.record.restarts <= self.record.moves,
+            trusts_numbers: !self.is_rollback && self.record.restarts() <= self.record.moves,
         };
         self.update.begin(&present, &merged)
     }

@@ -45,7 +45,7 @@ pub(super) struct Retries(Mutex<HashMap<(u32, u32), (Instant, Duration)>>);
 
 /// Whether a job has ended, and is not waiting for a restart.
 pub(super) fn has_ended(record: &JobRecord) -> bool {
-    matches!(record.state, JobState::Ended | JobState::Lost) && !record.is_unconfirmed()
+    matches!(record.state(), JobState::Ended | JobState::Lost) && !record.is_unconfirmed()
 }
 
 /// The ended jobs of whose results this node has the only copy.
@@ -85,7 +85,7 @@ pub(super) fn update(
 ) -> Result<()> {
     let changed = {
         let jobs = &mut it.cluster.state().jobs;
-        let is_same = jobs.get(record.job).is_some_and(|now| now.restarts == record.restarts);
+        let is_same = jobs.get(record.job).is_some_and(|now| now.restarts() == record.restarts());
         ensure!(is_same, "the job has been restored meanwhile");
         jobs.change(record.job, |now| now.carried.get_mut(index).map_or((), change))
     };
@@ -139,7 +139,7 @@ fn is_up(it: &JobFiles, slot: u32) -> bool {
 /// The copies of a job that can be written back now, each with the node of its original. Those of
 /// a lost run wait for its user, who may have started the job again.
 fn due(it: &JobFiles, record: &JobRecord) -> Vec<(usize, u32)> {
-    let retry = it.carried.retries.0.lock().get(&(record.job, record.restarts)).copied();
+    let retry = it.carried.retries.0.lock().get(&(record.job, record.restarts())).copied();
     let is_due =
         !record.has_lost_copies() && retry.is_none_or(|(failed, pause)| failed.elapsed() >= pause);
     let all =
@@ -211,7 +211,7 @@ fn write_back(
     }
     let is_conflict =
         |it: &anyhow::Error| it.downcast_ref().is_some_and(|it: &Rejected| it.is_conflict);
-    let (mut retries, run) = (it.carried.retries.0.lock(), (job, record.restarts));
+    let (mut retries, run) = (it.carried.retries.0.lock(), (job, record.restarts()));
     let pause = match retries.get(&run) {
         _ if errors.iter().all(is_conflict) => Duration::MAX,
         Some((_, pause)) => pause.saturating_mul(2).min(PAUSE_MAX),
@@ -225,7 +225,7 @@ fn write_back(
 pub(crate) fn tick(it: &Arc<JobFiles>) {
     it.carried.destinations.remove_abandoned(|slot| is_up(it, slot));
     replaced::upkeep(it);
-    let is_current = |job, run| it.cluster.job(job).is_some_and(|now| now.restarts == run);
+    let is_current = |job, run| it.cluster.job(job).is_some_and(|now| now.restarts() == run);
     it.carried.conflicted.lock().retain(|(job, run, _)| is_current(*job, *run));
     let is_held = |job| it.cluster.job(job).is_some_and(|now| now.has_copy_on(it.node.own()));
     it.carried.retries.0.lock().retain(|(job, _), _| is_held(*job));
@@ -282,13 +282,13 @@ fn tidy(it: &JobFiles, job: u32, directory: &Path) {
         return;
     };
     let own = Some(it.node.own());
-    let is_changing = record.moving_to.is_some() || record.state == JobState::Starting;
+    let is_changing = record.moving_to.is_some() || record.state() == JobState::Starting;
     // The record must be on the disk, or an older one could name the copy again after a crash.
     if is_changing && !has_ended(&record) || !store::is_current(&it.cluster) {
         return;
     }
     // A lost job can still be restored from a checkpoint.
-    let is_open = |it: &Carried| it.copy_on.is_some() || record.state != JobState::Ended;
+    let is_open = |it: &Carried| it.copy_on.is_some() || record.state() != JobState::Ended;
     let has_ancestor = |carried: &Carried| {
         carried.copy_on.is_some()
             && Place::at(&it.node, &record, carried.path()).ancestor().exists()

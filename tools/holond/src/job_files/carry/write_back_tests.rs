@@ -159,7 +159,7 @@ impl Bench {
         *self.it.carried.fixed_writes.lock() = writes;
         self.it.cluster.change_job(JOB, |it| {
             let last = Stored { taken: self.taken.to_string(), ..first_checkpoint() };
-            (it.restarts, it.checkpoints.last) = (it.restarts + 1, Some(last));
+            (it.forge().restarts, it.checkpoints.last) = (it.restarts() + 1, Some(last));
         });
         self.restore(reader, Audience::Cluster).expect("restored")
     }
@@ -181,7 +181,7 @@ impl Bench {
     /// Ends the job, and returns why its results were not written back.
     fn end(&self) -> Option<String> {
         assert!(self.it.jobs.deliver_results.get().expect("registered")(JOB));
-        self.it.cluster.change_job(JOB, |it| it.state = JobState::Ended);
+        self.it.cluster.change_job(JOB, |it| it.forge().state = JobState::Ended);
         store::write(&self.it.cluster);
         tick(&self.it);
         let problem = self.record().carried.remove(0).problem;
@@ -527,7 +527,7 @@ fn a_restart_keeps_what_the_lost_run_has_written() {
     sh(&bench.copy, "echo new >>out");
     tick(&bench.it);
     let next =
-        JobRecord { restarts: bench.record().restarts + 1, carried: Vec::new(), ..bench.record() };
+        JobRecord { carried: Vec::new(), ..bench.record() }.in_run(bench.record().restarts() + 1);
     assert!(bench.it.cluster.state().jobs.merge(next));
     store::write(&bench.it.cluster);
     tick(&bench.it);

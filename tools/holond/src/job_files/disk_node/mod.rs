@@ -38,7 +38,7 @@ pub(crate) fn check(it: &JobFiles, job: &Candidate, to: u32) -> Result<(), Block
     let is_saved_for_root = |other: &JobRecord| {
         let may_leave = other.uses_home_disk() && other.has_log && !other.has_terminal;
         let disk = other.disk_node().or(may_leave.then_some(other.home));
-        other.account.uid == 0 && !other.state.is_over() && disk == Some(it.node.own())
+        other.account.uid == 0 && !other.state().is_over() && disk == Some(it.node.own())
     };
     let beside_root = it.cluster.state().jobs.all().any(is_saved_for_root);
     match record.disk_node() {

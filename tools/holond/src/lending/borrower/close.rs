@@ -4,14 +4,15 @@
 use super::state::{Loan, LEASE_TIME};
 use crate::checkpoint::replicas::copies;
 use crate::checkpoint::replicas::state::Timer;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::life::Event;
+use crate::cluster::record::JobRecord;
 use crate::host::tasks;
 use crate::job::lent;
 use crate::job::lifecycle::{end, failure};
 use crate::job_files::carry::restore::Files;
 use crate::job_files::Progress;
 use crate::lending::Lending;
-use anyhow::{ensure, Context, Result};
+use anyhow::{Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use holon_checkpoint_file::Reader;
@@ -23,7 +24,7 @@ const RECALL_TIME: Duration = Duration::from_secs(120);
 
 /// Ends the loans whose time is up, and forgets those that are over. Called every second.
 pub(crate) fn tick(it: &Arc<Lending>) {
-    let is_ours = |record: JobRecord| record.home == it.node.own() && !record.state.is_over();
+    let is_ours = |record: JobRecord| record.home == it.node.own() && !record.state().is_over();
     it.loans.failures.lock().retain(|job, _| it.cluster.job(*job).is_some_and(is_ours));
     it.loans.open.lock().retain(|_, loan| {
         if loan.record(&it.cluster).is_err() {
@@ -96,12 +97,9 @@ pub(super) fn finish(
     let (job, files) = (record.job, Files::of_loan(&it.files, reader, record)?);
     files.place(&it.files, reader, job, progress)?;
     files.show_log(&it.files, reader, record)?;
-    let changed = it.cluster.change_job(job, |now| {
-        if loan.covers(now) {
-            (now.state, now.status) = (JobState::Finishing, Some(status));
-        }
-    });
-    ensure!(changed.is_some_and(|now| now.state == JobState::Finishing), "the loan is over");
+    it.cluster
+        .apply((job, loan.run), Event::ExitedAtLender { status })
+        .context("the loan is over")?;
     end::finish_if_empty(&it.jobs, job);
     Ok(())
 }

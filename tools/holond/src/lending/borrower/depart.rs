@@ -11,6 +11,7 @@ use crate::cluster::nodes::machines;
 use crate::cluster::record::checkpoints::{FileId, Lent, Stored};
 use crate::cluster::record::fit::listed;
 use crate::cluster::record::fit::SavedCpu;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
 use crate::host::time::now_rfc3339;
@@ -47,7 +48,7 @@ const CPUS_MAX: usize = 16;
 pub(super) fn is_eligible(record: &JobRecord, offer: &Offer) -> bool {
     let room = offer.disk_bytes;
     record.checkpoints.may_leave
-        && record.state == JobState::Running
+        && record.state() == JobState::Running
         && record
             .checkpoints
             .last
@@ -213,7 +214,7 @@ impl Departure<'_> {
 
     /// Commits the checkpoint of the frozen job, and kills it. After an error it resumes.
     fn leave(&self, id: LoanId, file: FileId, saved: &Saved) -> Result<Arc<Loan>> {
-        let (it, record, job, run) = (self.it, &self.record, id.job, self.record.restarts);
+        let (it, record, job, run) = (self.it, &self.record, id.job, self.record.restarts());
         let outgoing = File::open(disk::path(&it.node, job, file))?;
         let reader = Reader::open_received(outgoing.try_clone()?, &saved.commit)?;
         let links = Links::of_departure(&reader, record)?;
@@ -221,7 +222,7 @@ impl Departure<'_> {
         let files = adopt(it, (record, &reader), stored, self.progress)?;
         self.absence.lock().leave()?;
         // From here on, the exit of the command does not end the job.
-        let starting = it.cluster.state().jobs.command_starts(record.home, job, record.main_pid);
+        let starting = it.cluster.state().jobs.command_starts(record.home, job, record.main_pid());
         starting.context("it has ended in the meantime")?;
         store::write(&it.cluster);
         end::forget_logged(&it.jobs, job, run);
@@ -230,8 +231,7 @@ impl Departure<'_> {
             log::warn!("job {job}: {error:#}");
         }
         it.cluster.change_job(job, |now| {
-            if (now.state, now.restarts) == (JobState::Starting, run) {
-                now.state = JobState::Running;
+            if now.apply(run, Event::Started { pid: 0 }).is_ok() {
                 now.checkpoints.lent = Some(Lent { run, lender: self.lender.into() });
             }
         });

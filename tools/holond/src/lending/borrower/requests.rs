@@ -56,7 +56,7 @@ fn take(it: &Lending, uid: u32, offer: &Offer) -> Option<Grant> {
 }
 
 fn forward(it: &Lending, uid: u32, id: LoanId, step: Step, blob: &[u8]) -> Answer {
-    let job = it.cluster.job(id.job).filter(|job| job.account.uid == uid && !job.state.is_over());
+    let job = it.cluster.job(id.job).filter(|job| job.account.uid == uid && !job.state().is_over());
     let (home, ticket) = (job.ok_or_else(over)?.home, RandomState::new().hash_one(()));
     if home == it.node.own() {
         return steps::serve(it, id, step, blob);

@@ -54,7 +54,7 @@ pub(super) fn over() -> ApiError {
 impl Loan {
     /// Whether the job is still in the run that this loan has taken.
     pub(super) fn covers(&self, record: &JobRecord) -> bool {
-        record.restarts == self.run && record.lender().is_some()
+        record.restarts() == self.run && record.lender().is_some()
     }
 
     pub(super) fn record(&self, cluster: &Cluster) -> Result<JobRecord, ApiError> {

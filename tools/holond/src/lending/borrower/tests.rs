@@ -45,7 +45,8 @@ impl Lender {
             let directory = directories[slot as usize].path();
             crate::daemon::tests::daemon_storing_in(directory, 3, slot).lending.clone()
         });
-        let mut job = JobRecord { restart: Restart::Exec, main_pid: 0, ..record(ID.job, 0) };
+        let mut job = JobRecord { restart: Restart::Exec, ..record(ID.job, 0) }
+            .forged(|life| life.main_pid = 0);
         job.account.uid = UID;
         job.carried = vec![Carried::new(directories[2].path(), 0, false)];
         job.checkpoints.lent = Some(Lent { run: 0, lender: "desk".into() });
@@ -79,7 +80,7 @@ impl Lender {
     }
 
     fn state(&self) -> JobState {
-        self.home.cluster.job(ID.job).expect("known").state
+        self.home.cluster.job(ID.job).expect("known").state()
     }
 
     fn signal(&self, signal: i32) {
@@ -137,7 +138,8 @@ fn a_silent_lender_loses_the_job_and_its_results_are_refused() {
 fn results_wait_for_a_majority_and_outlast_the_daemon() {
     let lender = Lender::new();
     let Lender { home, entry, .. } = &lender;
-    let finish = |it: &mut JobRecord| (it.state, it.status) = (JobState::Finishing, Some(0));
+    let finish =
+        |it: &mut JobRecord| (it.forge().state, it.forge().status) = (JobState::Finishing, Some(0));
     home.cluster.state().jobs.change(ID.job, finish);
     end::finish_jobs(&home.jobs);
     assert_eq!(lender.state(), JobState::Finishing, "the others may be restoring it");
@@ -148,7 +150,7 @@ fn results_wait_for_a_majority_and_outlast_the_daemon() {
     }
     end::finish_jobs(&home.jobs);
     let ended = home.cluster.job(ID.job).expect("known");
-    assert_eq!((ended.state, ended.status), (JobState::Ended, Some(0)));
+    assert_eq!((ended.state(), ended.status()), (JobState::Ended, Some(0)));
 }
 
 #[test]
@@ -172,7 +174,7 @@ fn a_cordon_recalls_a_job_only_if_another_node_can_take_it() {
 #[test]
 fn a_new_run_ends_the_loan() {
     let lender = Lender::new();
-    lender.home.cluster.state().jobs.change(ID.job, |job| job.restarts += 1);
+    lender.home.cluster.state().jobs.change(ID.job, |job| job.forge().restarts += 1);
     let answer = lender.ask(Step::Return { why: String::new() }, &[]);
     assert_eq!(answer.expect_err("late").code, Code::NotFound);
     assert_eq!(lender.state(), JobState::Running);

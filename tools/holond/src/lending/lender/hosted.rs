@@ -96,7 +96,7 @@ impl<'a> Hosted<'a> {
         // A job that ends has its kills recorded before it loses its cgroup, so the order matters.
         let kills = self.it.jobs.inits.get(self.job).map_or(0, |it| cgroup::oom_kills(it.instance));
         let record = self.it.cluster.job(self.job).context("its record has expired")?;
-        ensure!(kills == 0 && record.oom_kills.is_empty(), "it has run out of the lent memory");
+        ensure!(kills == 0 && record.oom_kills().is_empty(), "it has run out of the lent memory");
         shortage::check(self.job).map(|()| record)
     }
 
@@ -110,7 +110,7 @@ impl<'a> Hosted<'a> {
     pub(super) fn wait(&self) -> Result<Option<u8>> {
         std::thread::sleep(WAIT_TIME);
         let record = self.unharmed()?;
-        if !record.state.is_over() {
+        if !record.state().is_over() {
             // The nodes of its own cluster may have the feature.
             if let Some(why) = record.cpu.waiting_on(self.it.node.own()) {
                 bail!("{why}");
@@ -119,7 +119,7 @@ impl<'a> Hosted<'a> {
         }
         // The job may have caught the `SIGTERM` of a shutdown, and exited with status 0.
         ensure!(!systemd::shutdown_is_near(), "the lender is shutting down");
-        let status = record.status.filter(|_| record.state == JobState::Ended);
+        let status = record.status().filter(|_| record.state() == JobState::Ended);
         Ok(Some(status.context("it was lost")?.try_into()?))
     }
 

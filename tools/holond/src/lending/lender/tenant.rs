@@ -155,7 +155,7 @@ pub(super) fn discard(it: &Lending, selects: impl Fn(&JobRecord) -> bool) {
     let is_ours = |job: &&JobRecord| job.account.is_tenant && job.home == it.node.own();
     let all: Vec<_> = it.cluster.state().jobs.all().filter(is_ours).cloned().collect();
     for record in all.iter().filter(|job| job.has_log && selects(job)) {
-        if !record.state.is_over() {
+        if !record.state().is_over() {
             end::killed(&it.jobs, record.job);
         }
         shortage::forget(record.job);

@@ -36,7 +36,7 @@ pub(super) fn alarms(
     let is_explained = |it: &JobRecord| {
         let is_unchecked = vitals::doubt(&state, it.home).is_some_and(|it| it != Fault::Down);
         service::is_held(&state, it)
-            || is_unchecked && !it.state.is_over() && !it.is_in_maintenance()
+            || is_unchecked && !it.state().is_over() && !it.is_in_maintenance()
     };
     let wanted = state.jobs.all().filter(|it| siting::should_run(it) && !is_explained(it));
     wanted.filter_map(alarm).collect()
@@ -48,7 +48,7 @@ impl Facts<'_> {
         let home = self.nodes.iter().find(|it| it.slot == record.home);
         let name = home.map_or("a former node", |it| &it.name);
         let state = home.map_or(NodeState::Down, |it| it.state);
-        if record.state == JobState::Fenced || state == NodeState::Down {
+        if record.state() == JobState::Fenced || state == NodeState::Down {
             return Some(self.without_home(record, name));
         }
         if state == NodeState::Unknown {
@@ -59,24 +59,24 @@ impl Facts<'_> {
         }
         let (count, logs) = (service.failures, format!("see `clusterctl job logs {job}`"));
         let last = service.last_failure.as_deref().unwrap_or_default();
-        match service.health_in(record.state) {
+        match service.health_in(record.state()) {
             Health::Healthy => None,
             _ if record.is_in_maintenance() => None,
             _ if count > 1 => {
                 Some(format!("has failed {count} times in a row, last {last}; {logs}"))
             }
-            Health::Failing if record.state == JobState::Running => {
+            Health::Failing if record.state() == JobState::Running => {
                 Some(format!("fails its health check on {name}; {logs}"))
             }
             Health::Failing => Some(format!("is restarting after a failure {last}; {logs}")),
-            _ if record.state == JobState::Running => None,
+            _ if record.state() == JobState::Running => None,
             _ => Some(format!("is starting on {name}; see `clusterctl job show {job}`")),
         }
     }
 
     fn without_home(&self, record: &JobRecord, home: &str) -> String {
         let (job, count) = (record.job, record.service.as_ref().map_or(0, |it| it.failures));
-        let verb = if record.state == JobState::Fenced { "is not" } else { "may not be" };
+        let verb = if record.state() == JobState::Fenced { "is not" } else { "may not be" };
         if !self.has_quorum {
             let fix = self.revivals().join(", or ");
             let colon = if fix.is_empty() { "" } else { ": " };
@@ -95,10 +95,10 @@ impl Facts<'_> {
         }
         let why = match self.takeovers.get(&job) {
             Some(why) => format!("its restart has failed on {why}"),
-            None if count > 1 && record.state == JobState::Fenced => {
+            None if count > 1 && record.state() == JobState::Fenced => {
                 format!("it has failed {count} times in a row")
             }
-            None if record.state == JobState::Fenced => "it is about to restart".into(),
+            None if record.state() == JobState::Fenced => "it is about to restart".into(),
             None => format!("it restarts when a majority has lost contact with {home}"),
         };
         format!("{verb} running: {why}; see `clusterctl job show {job}`")
@@ -129,10 +129,8 @@ mod tests {
         let unplaced = [(2, Problem::new(None, "node1: cordoned"))].into();
         let takeovers = &[(3, "node1: refused".into())].into();
         let mut facts = Facts { nodes: &nodes, has_quorum: true, unplaced, takeovers };
-        let service = |job, home, state| JobRecord {
-            state,
-            service: Some(Box::default()),
-            ..record(job, home)
+        let service = |job, home, state| {
+            JobRecord { service: Some(Box::default()), ..record(job, home) }.in_state(state)
         };
         assert_eq!(facts.trouble(&service(1, 0, JobState::Running)), None);
         for (job, home, state, expected) in [

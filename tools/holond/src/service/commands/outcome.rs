@@ -77,7 +77,7 @@ impl<'a> Waiter<'a> {
             else {
                 break;
             };
-            if record.state != JobState::Fenced && cluster.is_up(record.home) {
+            if record.state() != JobState::Fenced && cluster.is_up(record.home) {
                 last_run = Instant::now();
             }
             self.pause("an earlier update")?;
@@ -110,7 +110,7 @@ impl<'a> Waiter<'a> {
         let (mut was_on_trial, mut undone) = (false, None);
         let result = loop {
             let record = jobs.cluster.job(job);
-            let record = record.filter(|it| (it.restarts, it.revision) >= change.since);
+            let record = record.filter(|it| (it.restarts(), it.revision()) >= change.since);
             let Some((record, service)) =
                 record.as_ref().and_then(|it| Some((it, it.service.as_ref()?)))
             else {
@@ -161,13 +161,13 @@ impl<'a> Waiter<'a> {
             |why: &str| ApiError::new(Code::RunFailed, format!("job {job} has failed"), why);
         let (done, wait) = (|note| Ok(Step::Done(note)), |it: &str| Ok(Step::WaitFor(it.into())));
         let failure = service.last_failure.as_deref().unwrap_or_default();
-        let is_running = record.state == JobState::Running;
+        let is_running = record.state() == JobState::Running;
         self.running_since = is_running.then(|| self.running_since.unwrap_or_else(Instant::now));
         let is_settled =
             self.running_since.is_some_and(|it| it.elapsed() >= self.jobs.node.time(SETTLE_TIME));
         let is_on_trial = service.history.fallback.is_some();
-        match (record.state, service.health_in(record.state)) {
-            (JobState::Ended, _) if record.status == Some(0) => match service.failures {
+        match (record.state(), service.health_in(record.state())) {
+            (JobState::Ended, _) if record.status() == Some(0) => match service.failures {
                 0 => done(format!("job {job} has ended")),
                 _ => done(format!("job {job} has ended; it last failed {failure}")),
             },

@@ -69,8 +69,8 @@ fn last_failure(record: &JobRecord) -> String {
 
 fn condition(state: &State, record: &JobRecord) -> Condition {
     let Some(service) = &record.service else { return Condition::Starts };
-    let is_running = record.state == JobState::Running;
-    match (service.health_in(record.state), vitals::doubt(state, record.home)) {
+    let is_running = record.state() == JobState::Running;
+    match (service.health_in(record.state()), vitals::doubt(state, record.home)) {
         (Health::Failing, _) if is_running => {
             let why = service.link_problem.as_deref().unwrap_or("its health check fails");
             Condition::Fails(why.into())
@@ -97,7 +97,7 @@ fn of_service(
     old: Option<&String>,
 ) -> Finding {
     let Some(service) = &record.service else { return Finding::default() };
-    let (home, runs) = (record.home, record.restarts.saturating_sub(record.moves));
+    let (home, runs) = (record.home, record.restarts().saturating_sub(record.moves));
     let old = old.and_then(|it| serde_json::from_str(it).ok());
     let old = old.unwrap_or(Reported { home, runs, ..Reported::default() });
     let (mut new, mut finding) = (old, Finding::default());
@@ -123,7 +123,7 @@ fn of_service(
         add(EventRow { reason: Some(why), ..event(EventKind::ServiceUnhealthy) }, Some(what));
     }
     let [from, to] = [old.home, home].map(|slot| cluster.node.config.name(slot));
-    if record.state == JobState::Running {
+    if record.state() == JobState::Running {
         (new.home, new.runs) = (home, runs);
     }
     if new.home != old.home && new.runs != old.runs {
@@ -294,7 +294,7 @@ mod tests {
         scene.1 = Observer::default();
         scene.0.state().down_since.insert(1, Instant::now());
         assert_eq!(scene.after(|_| {}), Default::default(), "a new leader repeats nothing");
-        let (events, messages) = scene.after(|it| (it.home, it.restarts) = (2, 1));
+        let (events, messages) = scene.after(|it| (it.home, it.forge().restarts) = (2, 1));
         assert_eq!(events, ["service-failover", "service-healthy"]);
         assert_eq!(messages[0], "service db (job 7) has failed over from node2 to node3");
         scene.0.state().peer_up(1);
@@ -312,7 +312,7 @@ mod tests {
         assert_eq!(scene.after(|_| {}).1, ["service db (job 7) is healthy again on node2"]);
         assert_eq!(scene.after(crash).0, ["service-unhealthy"]);
         for state in [JobState::Fenced, JobState::Starting, JobState::Running] {
-            assert_eq!(scene.after(|it| it.state = state), Default::default());
+            assert_eq!(scene.after(|it| it.forge().state = state), Default::default());
             assert_eq!(scene.after(crash), Default::default());
         }
         assert_eq!(
@@ -324,7 +324,7 @@ mod tests {
     #[test]
     fn moves_stops_and_maintenance_are_no_trouble() {
         let mut scene = Scene::new();
-        let moved = scene.after(|it| (it.home, it.restarts, it.moves) = (2, 1, 1));
+        let moved = scene.after(|it| (it.home, it.forge().restarts, it.moves) = (2, 1, 1));
         assert_eq!(moved, Default::default());
         for mode in [Mode::Maintenance, Mode::Stopped] {
             assert_eq!(

@@ -4,7 +4,7 @@ use super::{memory, Nodes, JOB, MIB};
 use crate::checkpoint::replicas::copies::Missing;
 use crate::checkpoint::replicas::disk::sync_tests::{self, Counts};
 use crate::checkpoint::replicas::state::{Timer, Work};
-use crate::checkpoint::replicas::{commit, copies, disk, notes, rehearsal, resume, stream};
+use crate::checkpoint::replicas::{commit, copies, disk, notes, rehearsal, stream};
 use crate::cluster::agreement::grants;
 use crate::cluster::record::checkpoints::{Restored, Stored};
 use crate::cluster::table::store;
@@ -162,7 +162,7 @@ fn the_holder_rehearses_a_takeover_once() {
 fn the_first_checkpoint_of_a_restored_run_does_not_record_the_previous_one_again() {
     for is_restored in [false, true] {
         let mut nodes = Nodes::streaming();
-        let restored = Restored { run: nodes.job(0).restarts, number: 2, log_len: 0 };
+        let restored = Restored { run: nodes.job(0).restarts(), number: 2, log_len: 0 };
         nodes.cluster(0).state().jobs.change(JOB, |it| {
             it.checkpoints.restored = is_restored.then_some(restored);
             it.checkpoints.last.as_mut().expect("stored").is_committed = false;
@@ -180,7 +180,7 @@ fn a_takeover_cannot_overlook_a_later_stream() {
     nodes.store(b"123").expect("the log takes it");
     before.checkpoints.stream = sealed.stream;
     // The log would accept this number, as that of an attempt which has failed.
-    let next = resume::next_run(&before, Stored { number: 3, ..sealed.expected.clone() }, 2);
+    let next = before.next_run(2, Some(Stored { number: 3, ..sealed.expected.clone() }));
     let error = failure::claim(&nodes.all[2].jobs, &next).expect_err("outdated");
     assert!(error.why.contains("newer record"), "{}", error.why);
 }
@@ -205,9 +205,9 @@ fn an_older_node_or_a_new_file_sends_the_commit_through_the_log() {
 #[test]
 fn an_announcement_is_on_the_disk_of_the_home_with_a_new_revision() {
     let mut nodes = Nodes::streaming();
-    let revision = nodes.job(0).revision;
+    let revision = nodes.job(0).revision();
     nodes.store(b"123").expect("stored");
-    assert_eq!(nodes.job(0).revision, revision);
+    assert_eq!(nodes.job(0).revision(), revision);
     commit::announce(nodes.cluster(0), Some(nodes.job(0)));
-    assert!(nodes.job(0).revision > revision && store::is_current(nodes.cluster(0)));
+    assert!(nodes.job(0).revision() > revision && store::is_current(nodes.cluster(0)));
 }

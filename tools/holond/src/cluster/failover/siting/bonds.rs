@@ -25,7 +25,7 @@ impl Intents {
     pub(super) fn apply(&mut self, cluster: &Cluster, applicant: &mut Applicant) {
         let (state, limit) = (cluster.state(), cluster.node.time(INTENT_TIME));
         self.0.retain(|job, (run, _, since)| {
-            since.elapsed() < limit && state.jobs.get(*job).is_some_and(|it| it.restarts == *run)
+            since.elapsed() < limit && state.jobs.get(*job).is_some_and(|it| it.restarts() == *run)
         });
         drop(state);
         // A partner whose intent has just been dropped may have got its home during the survey.
@@ -36,7 +36,7 @@ impl Intents {
     }
 
     pub(super) fn note(&mut self, record: &JobRecord, choices: &[Choice]) {
-        let intent = |it: &Choice| (record.job, (record.restarts, it.slot, Instant::now()));
+        let intent = |it: &Choice| (record.job, (record.restarts(), it.slot, Instant::now()));
         self.0.extend(choices.first().map(intent));
     }
 }
@@ -171,7 +171,7 @@ mod tests {
     /// Adds a service, which is fenced if its home is node1.
     fn add(cluster: &Cluster, job: u32, home: u32, user: u32, words: &str) -> JobRecord {
         let state = if home == 0 { JobState::Fenced } else { JobState::Running };
-        let record = JobRecord { state, ..service(job, home, user, words) };
+        let record = service(job, home, user, words).in_state(state);
         assert!(cluster.state().jobs.merge(record.clone()));
         record
     }

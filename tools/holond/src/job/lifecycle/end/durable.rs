@@ -1,5 +1,6 @@
 //! Makes the files of a job durable before its end releases the checkpoint that could redo them.
 
+use crate::cluster::record::life::Event;
 use crate::cluster::record::JobRecord;
 use crate::host::{mounts, rights};
 use crate::job::carried::Place;
@@ -41,8 +42,7 @@ pub(super) fn sync(jobs: &Jobs, record: &JobRecord) {
     let results = synced.chain(log.flatten().map(|it| it.sync_data()));
     if let Some(error) = results.fold(None, |first, it| first.or(it.err())) {
         log::warn!("cannot sync the files of job {}: {error}", record.job);
-        let failure = Some((record.restarts, error.to_string()));
-        jobs.cluster.change_job(record.job, |it| it.ending.sync_error = failure);
+        jobs.cluster.apply((record.job, record.restarts()), Event::SyncFailed(error.to_string()));
     }
 }
 

@@ -16,15 +16,15 @@ const CONFIRM_TIME: Duration = Duration::from_secs(15);
 
 /// Logs the event for a job that is over.
 pub(super) fn note_event(jobs: &Jobs, record: &JobRecord, reason: Option<String>) {
-    let kind = match record.state {
+    let kind = match record.state() {
         JobState::Lost => EventKind::JobLost,
         JobState::Fenced => EventKind::JobFenced,
         JobState::Starting | JobState::Running | JobState::Finishing | JobState::Ended => {
             EventKind::JobEnded
         }
     };
-    let cause = if record.oom_kills.is_empty() { "" } else { ", after running out of memory" };
-    let status = record.status.map(|status| format!("status {status}{cause}"));
+    let cause = if record.oom_kills().is_empty() { "" } else { ", after running out of memory" };
+    let status = record.status().map(|status| format!("status {status}{cause}"));
     jobs.node.note(EventRow {
         kind: kind.into(),
         job: Some(record.job),
@@ -37,11 +37,11 @@ pub(super) fn note_event(jobs: &Jobs, record: &JobRecord, reason: Option<String>
 pub(super) fn confirm(jobs: &Arc<Jobs>, job: u32, reason: Option<String>) -> bool {
     let Some(seen) = jobs.cluster.job(job).filter(JobRecord::is_unconfirmed) else { return true };
     // The fence has killed the processes that the command has left, so the run is lost.
-    if seen.state == JobState::Finishing && fence::is_revoked(jobs, job) {
+    if seen.state() == JobState::Finishing && fence::is_revoked(jobs, job) {
         return false;
     }
     let confirmed = ending::confirm(&jobs.cluster, job);
-    if let Some(record) = confirmed.as_ref().filter(|it| it.state.is_over()) {
+    if let Some(record) = confirmed.as_ref().filter(|it| it.state().is_over()) {
         note_event(jobs, record, reason);
     }
     confirmed.is_some() || jobs.cluster.job(job).is_none_or(|it| !it.is_unconfirmed())
@@ -50,10 +50,10 @@ pub(super) fn confirm(jobs: &Arc<Jobs>, job: u32, reason: Option<String>) -> boo
 /// Repeats the confirmations of jobs that are over.
 pub(super) fn confirm_overdue(jobs: &Arc<Jobs>) {
     let is_overdue = |it: &&JobRecord| {
-        it.state.is_over()
+        it.state().is_over()
             && it.is_unconfirmed()
             && (it.home == jobs.node.own()
-                || it.ended.as_ref().is_none_or(|time| age(time) > jobs.node.time(CONFIRM_TIME)))
+                || it.ended().is_none_or(|time| age(time) > jobs.node.time(CONFIRM_TIME)))
     };
     let due: Vec<_> = jobs.cluster.state().jobs.all().filter(is_overdue).map(|it| it.job).collect();
     for job in due {
@@ -71,7 +71,7 @@ pub(crate) fn await_outcome(jobs: &Jobs, job: u32, status: i32) -> Option<(i32, 
             continue;
         }
         let is_ours = record.home == jobs.node.own() || record.has_just_moved();
-        return match record.state {
+        return match record.state() {
             JobState::Finishing | JobState::Ended | JobState::Lost if is_ours => {
                 Some(record.outcome())
             }

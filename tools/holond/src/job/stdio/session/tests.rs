@@ -74,5 +74,5 @@ fn a_full_log_disk_is_reported() {
     let session = begin(&jobs, 3, Client::Nobody, ours, Purpose::Detached(log)).expect("begun");
     program.write_all(b"result").expect("written");
     session.drain();
-    assert!(jobs.cluster.job(3).is_some_and(|it| it.ending.log_error.is_some()));
+    assert!(jobs.cluster.job(3).is_some_and(|it| it.ending().log_error.is_some()));
 }

@@ -199,7 +199,7 @@ fn equal_changes_are_a_conflict() {
 fn the_jobs_of_a_sweep_share_a_directory() {
     holon_simkit::needs_root!();
     let bench = Bench::new(false, "echo 1 | tee input log-b; touch -d 2020-01-01 . *");
-    let next = JobRecord { job: JOB + 1, state: JobState::Running, ..bench.record() };
+    let next = JobRecord { job: JOB + 1, ..bench.record() }.in_state(JobState::Running);
     bench.it.cluster.state().jobs.merge(next);
     bench.leave(":");
     sh(&bench.copy, &format!("{READ} . input; mkdir out; echo 1 >out/a"));
@@ -214,7 +214,7 @@ fn the_second_job_from_one_checkpoint_file_does_not_wait_for_the_first() {
         let bench = Bench::new(false, "echo 0 >input");
         let (it, reader) = (&bench.it, bench.checkpoint(|_| ()));
         it.cluster.change_job(JOB, |it| it.carried.clear());
-        let first = JobRecord { job: JOB + 1, state: JobState::Running, ..bench.record() };
+        let first = JobRecord { job: JOB + 1, ..bench.record() }.in_state(JobState::Running);
         let stored = Files::read(&reader, &first.account, Audience::User).expect("valid");
         it.cluster.state().jobs.merge(first);
         stored.place(it, &reader, JOB + 1, &drop).expect("restored");
@@ -304,7 +304,7 @@ fn the_copy_of_a_lost_run_waits_for_its_user() {
     let bench = Bench::new(true, "echo 1 >rows");
     bench.leave(":");
     sh(&bench.copy, "echo 2 >>rows");
-    bench.it.cluster.change_job(JOB, |it| it.state = JobState::Lost);
+    bench.it.cluster.change_job(JOB, |it| it.forge().state = JobState::Lost);
     assert!(bench.it.jobs.deliver_results.get().expect("registered")(JOB));
     let record = bench.record();
     let tree = copy_tree(&bench.it, &record, 0).expect("there");
@@ -322,10 +322,10 @@ fn a_kill_does_not_release_the_copy_of_a_lost_run() {
         let bench = Bench::new(true, "echo 1 >rows");
         bench.leave(":");
         sh(&bench.copy, "echo 2 >>rows");
-        bench.it.cluster.change_job(JOB, |it| it.state = state);
+        bench.it.cluster.change_job(JOB, |it| it.forge().state = state);
         crate::job::lifecycle::end::killed(&bench.it.jobs, JOB);
         assert!(bench.it.jobs.deliver_results.get().expect("registered")(JOB));
-        assert_eq!((bench.record().state, bench.files()), (JobState::Ended, "rows:1".into()));
+        assert_eq!((bench.record().state(), bench.files()), (JobState::Ended, "rows:1".into()));
         assert!(bench.record().results_note().is_some_and(|it| it.contains("incomplete")));
         bench.retry().expect("written");
         assert_eq!(bench.files(), "rows:1 rows:2");
@@ -536,7 +536,7 @@ fn an_assumed_baseline_removes_no_later_file() {
     let bench = Bench::new(false, "echo 1 >state");
     bench.leave(":");
     sh(&bench.original, "echo 2 | tee state notes; touch -d 2020-01-01 state");
-    bench.it.cluster.change_job(JOB, |it| it.restarts += 1);
+    bench.it.cluster.change_job(JOB, |it| it.forge().restarts += 1);
     bench.downgrade(true, &[]);
     sh(&bench.copy, "echo 3 >state");
     assert_eq!((bench.end(), bench.files()), (None, "notes:2 state:3".into()));
