@@ -84,7 +84,7 @@ fn suspend(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// A process is leaving node3, its home, when that prepares to sleep. It is at home afterwards, and
-/// cannot leave until the sleep is abandoned.
+/// cannot leave from the start of a preparation until the sleep is abandoned.
 fn leaving(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(3, "--on node3 --no-balance -- sleep 580000")?;
     let id = cluster.find(3, job, "sleep")?;
@@ -97,7 +97,6 @@ fn leaving(cluster: &mut Cluster) -> Result<()> {
     let unit = quote(&format!("[Service]\nExecStart=\nExecStart=sh -c '{wait}'\n"));
     let file = format!("printf %s {unit} >{DROP_IN}/awake.conf");
     cluster.sh(3, &format!("mkdir -p {DROP_IN} && {file} && systemctl daemon-reload"))?;
-    let reopened = count(cluster, 3, "node-uncordoned")?;
 
     // Over a slow link the move outlasts a preparation that does not wait for it.
     between(cluster, 2, 3, Faults { delay_ms: 500, ..Faults::default() })?;
@@ -111,13 +110,36 @@ fn leaving(cluster: &mut Cluster) -> Result<()> {
     let _either_way = moving.finish()?;
     cluster.sees_on(3, &id, 3)?;
     cluster.fails(3, &leave, 1, "(aborted)")?;
+    abandon_sleep(cluster)?;
 
-    cluster.sh(3, &format!("rm -r {PREPARED} {DROP_IN} && systemctl daemon-reload"))?;
+    // A real-time process cannot return, so this preparation lasts until it is an ordinary one.
+    let slow_job = cluster.run(3, "--on node3 --no-balance -- sleep 580001")?;
+    let slow = cluster.find(3, slow_job, "sleep")?;
+    cluster.migrate(&slow, 2)?;
+    let task = cluster.sh(2, "pgrep -xf 'sleep 580001'")?;
+    cluster.sh(2, &format!("chrt -f -p 1 {task}"))?;
+    cluster.sh(3, "systemctl start --no-block systemd-suspend.service")?;
+    eventually("node3 to gather its jobs", SOON, || cluster.event(2, "migrate-refused", &slow))?;
+    let refused = cluster.fails(3, &leave, 1, "(aborted)");
+    cluster.sh(3, &format!("! {is_prepared}"))?;
+    cluster.sh(2, &format!("chrt -o -p 0 {task}"))?;
+    eventually("node3 to be prepared", SOON * 3, || Ok(cluster.sh(3, &is_prepared).ok()))?;
+    [&id, &slow].into_iter().try_for_each(|id| cluster.sees_on(3, id, 3))?;
+    abandon_sleep(cluster)?;
+
+    cluster.sh(3, &format!("rm -r {DROP_IN} && systemctl daemon-reload"))?;
+    cluster.migrate(&id, 2)?;
+    [job, slow_job].into_iter().try_for_each(|job| kill_job(cluster, job))?;
+    refused
+}
+
+/// Ends the sleep that node3 is prepared for, and waits until that node is open again.
+fn abandon_sleep(cluster: &Cluster) -> Result<()> {
+    let reopened = count(cluster, 3, "node-uncordoned")?;
+    cluster.sh(3, &format!("rm {PREPARED}"))?;
     eventually("node3 to lift its cordon", SOON, || {
         Ok((count(cluster, 3, "node-uncordoned")? > reopened).then_some(()))
-    })?;
-    cluster.migrate(&id, 2)?;
-    kill_job(cluster, job)
+    })
 }
 
 /// Gives node2 and node3 these addresses, of which neither can tell the other.
