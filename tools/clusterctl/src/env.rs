@@ -55,7 +55,17 @@ fn inherited(name: &str, value: Result<String, VarError>) -> Result<Variable, Ap
 
 /// Reads a file of variables.
 pub(crate) fn of_file(path: &Path) -> Result<Vec<Variable>, ApiError> {
-    parse(&read_text(path)?).map_err(|(line, why)| mistake(path, line, why))
+    let text = read_text(path)?;
+    let all = parse(&text).map_err(|(line, why)| mistake(path, line, why))?;
+    for (line, what) in entries(&text).filter_map(|(number, line)| Some((number, ambiguity(line)?)))
+    {
+        crate::output::note(&format!(
+            "clusterctl: {}, line {line}: {what}, unlike in a shell; if that is intended, put the \
+             value in single quotes",
+            path.display()
+        ));
+    }
+    Ok(all)
 }
 
 /// Reads a small file that a user has written, or stdin for `-`.
@@ -79,10 +89,34 @@ pub(crate) fn mistake(path: &Path, line: usize, why: &str) -> ApiError {
         .fix("correct the file; nothing was started or changed")
 }
 
-fn parse(text: &str) -> Result<Vec<Variable>, (usize, &'static str)> {
+/// The lines that define a variable, with their numbers.
+fn entries(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let lines = (1..).zip(text.lines().map(str::trim));
-    let entries = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    entries.map(|(number, line)| entry(line).map_err(|why| (number, why))).collect()
+    lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+}
+
+fn parse(text: &str) -> Result<Vec<Variable>, (usize, &'static str)> {
+    entries(text).map(|(number, line)| entry(line).map_err(|why| (number, why))).collect()
+}
+
+/// Why a shell would give the variable of a valid line another value.
+fn ambiguity(line: &str) -> Option<&'static str> {
+    let (_, spelled) = line.split_once('=')?;
+    let value = spelled.trim_start();
+    let quote = value.chars().next().filter(|it| ['"', '\''].contains(it));
+    let inside = quote.and_then(|_| value.get(1..value.len() - 1)).unwrap_or(value);
+    let has_quotes = quote.map_or(inside.contains(['"', '\'']), |quote| inside.contains(quote));
+    match quote {
+        None if spelled.contains(" #") || spelled.contains("\t#") => {
+            Some("the comment is part of the value")
+        }
+        _ if has_quotes => Some("the inner quotes are part of the value"),
+        Some('\'') => None,
+        _ if inside.contains(['$', '`']) => Some("nothing is substituted in the value"),
+        _ if inside.contains('\\') => Some("the backslash is part of the value"),
+        None if inside.starts_with('~') || inside.contains(":~") => Some("~ is not expanded"),
+        _ => None,
+    }
 }
 
 fn entry(line: &str) -> Result<Variable, &'static str> {
@@ -110,6 +144,26 @@ mod tests {
         let all = parse(text).expect("valid");
         let pairs: Vec<_> = all.iter().map(|it| (&*it.name, &*it.value)).collect();
         assert_eq!(pairs, [("A", "x=$y #z"), ("B", " two "), ("C", "a\\n"), ("D", "")]);
+    }
+
+    #[test]
+    fn a_line_that_a_shell_reads_differently_is_reported() {
+        let unclear = [
+            "A=shop  # checked",
+            "A= # none",
+            "A=$HOME/x",
+            "A=\"$B\"",
+            "A=`id`",
+            "A=a\\ b",
+            "A=~/x",
+            "A=a'b'",
+        ];
+        for line in unclear.into_iter().chain(["A='a' # it's 'b'"]) {
+            assert!(entry(line).is_ok() && ambiguity(line).is_some(), "{line}");
+        }
+        for line in ["A=x", "A=", "A=a#b", "A='$x # \\'", "A=\"a # ~ 'b'\"", "A=http://h/~u"] {
+            assert_eq!(ambiguity(line), None, "{line}");
+        }
     }
 
     #[test]
