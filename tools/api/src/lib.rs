@@ -17,6 +17,7 @@ pub mod event;
 pub mod files;
 pub mod frame;
 pub mod id;
+pub mod inherit;
 pub mod loan;
 pub mod members;
 pub mod options;

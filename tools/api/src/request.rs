@@ -3,6 +3,7 @@
 use crate::arg::Arg;
 use crate::error::ApiError;
 use crate::id::ProcessId;
+use crate::inherit::{Granted, Inherited};
 use crate::rows::{
     BalanceRow, DrainResult, EventRow, Explanation, Impact, JobMoved, JobRow, JobSaved, List,
     MemoryRow, Moved, NodeRow, ProcessRow, Status, StoredCheckpoint,
@@ -365,6 +366,10 @@ pub struct RunSpec {
     /// Its further settings, if it is a service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<crate::service::ServiceSpec>,
+    /// The rest of the caller's state. Only a client that sends this gets [`Reply::Inherited`] and
+    /// [`Reply::StdinRead`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<Box<Inherited>>,
 }
 
 /// The entry of [`RunSpec::env`] that names a trace. The job's home removes it, so it is neither
@@ -372,6 +377,19 @@ pub struct RunSpec {
 const TRACE_ENTRY: &str = "HOLON_TRACE_ID=";
 
 impl RunSpec {
+    /// Whether a signal would end the command at its start.
+    pub fn is_ended_by(&self, signal: i32) -> bool {
+        crate::inherit::is_fatal(signal)
+            && !self.inherited.as_ref().is_some_and(|it| it.attributes.withstands(signal))
+    }
+
+    /// Changes the inherited state, if there is any.
+    pub fn change_inherited(&mut self, change: impl FnOnce(&mut Inherited)) {
+        if let Some(inherited) = &mut self.inherited {
+            change(inherited);
+        }
+    }
+
     /// Has the job recorded by a trace that is waiting for one.
     pub fn set_trace(&mut self, id: u64) {
         self.env.push(Arg::Text(format!("{TRACE_ENTRY}{id}")));
@@ -455,6 +473,12 @@ pub enum RunInput {
         /// The signal's number.
         signal: i32,
     },
+    /// Make the command the foreground job of its terminal, or a background job. This needs
+    /// [`Granted::job_control`].
+    Foreground {
+        /// Whether it is to be in the foreground.
+        wanted: bool,
+    },
 }
 
 /// A reply from the daemon.
@@ -494,6 +518,8 @@ pub enum Reply {
     Volume(crate::volume::VolumeReply),
     /// To [`Request::Events`]; with `follow`, many.
     Events(List<EventRow>),
+    /// Precedes [`Reply::Started`]: what the command has received of [`RunSpec::inherited`].
+    Inherited(Granted),
     /// To [`Request::Run`]: the job has its number.
     Started {
         /// The number.
@@ -509,6 +535,18 @@ pub enum Reply {
     Stderr,
     /// The bytes of the last [`RunInput::Stdin`] were taken: send the next.
     StdinTaken,
+    /// Precedes [`Reply::Exited`] if the input was relayed to a pipe.
+    StdinRead {
+        /// How many bytes the command has read in all.
+        len: u64,
+    },
+    /// A command under job control has stopped.
+    Stopped {
+        /// The signal that has stopped it.
+        signal: i32,
+    },
+    /// It runs again or has ended, and the client has not asked for that.
+    Continued,
     /// The command ended.
     Exited {
         /// Its status, or 128+n.

@@ -51,7 +51,10 @@ fn main() -> ExitCode {
         _ => Ok(()),
     };
     match settled.and_then(|()| commands::execute(&args)) {
-        Ok(status) => ExitCode::from(status),
+        Ok(status) => {
+            run::pass_on_interrupt(status);
+            ExitCode::from(status)
+        }
         Err(error) => {
             output::error(&args, &error);
             ExitCode::from(error.code.status())

@@ -1,35 +1,44 @@
 //! `run`: starts a job, and forwards its input, output and signals until it ends.
 //!
 //! If all three standard streams are terminals, the job gets a pseudo-terminal on its home node and
-//! the local terminal is put into raw mode, so that Ctrl-C and job control act on the job.
+//! the local terminal is in raw mode while the job is in the foreground, so that keys act on the job.
 //! Otherwise a job on this node inherits the streams, and a job on another node gets pipes that the
 //! daemons relay.
 //!
 //! A job survives the loss of its connection. The client reattaches after a daemon restart, and
 //! waits for a job that is restarted after its home has failed.
 
+mod control;
+pub(crate) mod inherit;
+mod input;
+mod streams;
+
+pub(crate) use control::pass_on_interrupt;
+
 use crate::args::{Args, ExecArgs, RunArgs};
 use crate::link::Link;
-use crate::terminal::Raw;
 use crate::{client, env, output, protect, service, signals, sys, trace};
+use control::Control;
 use holon_api::arg::Arg;
 use holon_api::cpu_count::Environment;
+use holon_api::inherit::Granted;
 use holon_api::request::{
-    Attach, Reply, Request, Resources, Restart, RunInput, RunSpec, WindowSize, REQUEST_LEN_MAX,
+    Attach, Reply, Request, Resources, Restart, RunSpec, WindowSize, REQUEST_LEN_MAX,
 };
 use holon_api::{ApiError, Code};
+use inherit::Warnings;
+use input::Input;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::stat::{umask, Mode};
 use std::ffi::OsStr;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
+use streams::Streams;
 
-const CHUNK_LEN: usize = 32 << 10;
-const STREAMS: [i32; 3] = [0, 1, 2];
 const SIGNAL_BASE: i32 = 128;
 /// The size of a detached job's terminal until a client attaches, if the caller has none.
 const UNATTENDED_SIZE: WindowSize = WindowSize { rows: 24, columns: 80 };
@@ -44,9 +53,10 @@ pub(crate) fn run(args: &Args, run: &RunArgs) -> Result<u8, ApiError> {
     }
     // Ctrl-C has to work while this waits for stdin.
     let variables = env::of_flags(&run.env)?;
-    // This comes early, so that the thread which writes a trace inherits the mask.
-    let wanted = signals::block();
     let mut spec = spec(run)?;
+    inherit::add(&mut spec, run, false)?;
+    // This comes early, so that the thread which writes a trace inherits the mask.
+    let wanted = signals::block_for_command();
     for it in variables {
         Environment(&mut spec.env).set(&it.name, it.value);
     }
@@ -66,7 +76,9 @@ pub(crate) fn exec(args: &Args, exec: &ExecArgs) -> Result<u8, ApiError> {
     let cwd = exec.cwd.clone().or_else(|| crate::job::is_service(args, job).then(|| "/".into()));
     let command = exec.command.clone();
     let run = RunArgs { cwd, command, tty: exec.tty, ..RunArgs::default() };
-    attend(args, &run, spec(&run)?, signals::block(), Some(job))
+    let mut spec = spec(&run)?;
+    inherit::add(&mut spec, &run, true)?;
+    attend(args, &run, spec, signals::block_for_command(), Some(job))
 }
 
 /// Starts a command, as a new job or `within` one, and stays connected to it; its exit status.
@@ -78,23 +90,12 @@ fn attend(
     within: Option<u32>,
 ) -> Result<u8, ApiError> {
     let failed = |error: ApiError| error.with_code(Code::RunFailed);
-    let (size, is_saved) = (spec.terminal, spec.checkpoint_every_ms.is_some());
-    let request = match within {
-        None => Request::Run(Box::new(spec)),
-        Some(job) => Request::JobExec { job, spec: Box::new(spec) },
-    };
-    check_len(&request)?;
-    let connection = client::connect(args).map_err(failed)?;
-    let fds: &[i32] = if size.is_none() && !run.detach { &STREAMS } else { &[] };
-    client::send(&connection, &request, fds).map_err(failed)?;
-    let link = Arc::new(Link::new(connection));
-    forward_signals(&link, wanted, size.is_some());
-    let mut client = Client::new(link, size, run);
+    let is_saved = spec.checkpoint_every_ms.is_some();
+    let mut client = Client::start(args, run, spec, &wanted, within).map_err(failed)?;
     loop {
         let end = client.take_output();
         // The terminal is the user's again before anything ends us.
-        client.raw = None;
-        client.link.lost();
+        client.control.disconnected();
         let end = match (end, client.lost_status) {
             (Ok(end), _) => end,
             // It is not had again, and that run has ended so.
@@ -112,8 +113,11 @@ fn attend(
                 return Err(if is_own { error } else { failed(error) });
             }
         };
-        if let End::Exited { note: Some(note), .. } = &end {
-            client.tell(note);
+        if let End::Exited { note, lost, .. } = &end {
+            if !lost {
+                client.finish_streams();
+            }
+            note.iter().for_each(|note| client.tell(note));
         }
         // Only a job's first command can be attached to again.
         if within.is_some() || !client.goes_on(args, &end) {
@@ -161,31 +165,62 @@ struct Client {
     detach: bool,
     restart: Restart,
     job: Option<u32>,
-    raw: Option<Raw>,
-    /// Whether somebody reads our stdin.
-    has_input: bool,
+    control: Arc<Control>,
+    streams: Streams,
+    /// The relay of our stdin, once the job takes its input through the connection.
+    input: Option<Input>,
+    /// How much of that the command has read, once it has ended.
+    input_len: Option<u64>,
+    /// What the command has inherited.
+    granted: Granted,
+    /// Taken when the command has started.
+    warnings: Option<Warnings>,
     /// The status of the run that was lost, while another is waited for.
     lost_status: Option<i32>,
     /// Since when no daemon has given the job back.
     away_since: Option<Instant>,
     /// Why the job's stderr is being discarded.
     stderr_error: Option<std::io::Error>,
+    /// Why a part of its other streams is missing.
+    stream_errors: Vec<ApiError>,
 }
 
 impl Client {
-    fn new(link: Arc<Link>, size: Option<WindowSize>, run: &RunArgs) -> Self {
-        Self {
+    /// Sends the request for a command, as a new job or `within` one.
+    fn start(
+        args: &Args,
+        run: &RunArgs,
+        mut spec: RunSpec,
+        signals: &SigSet,
+        within: Option<u32>,
+    ) -> Result<Self, ApiError> {
+        let cant =
+            |error: std::io::Error| ApiError::new(Code::RunFailed, "cannot start the job", error);
+        check_len(&spec)?;
+        let link = Arc::new(Link::new(client::connect(args)?));
+        let client = Self {
+            control: Control::start(&link, &spec, signals).map_err(|it| cant(it.into()))?,
             link,
-            size,
+            size: spec.terminal,
             detach: run.detach,
             restart: run.restart.unwrap_or_default().into(),
             job: None,
-            raw: None,
-            has_input: false,
+            streams: Streams::of(&spec).map_err(cant)?,
+            input: None,
+            input_len: None,
+            granted: Granted::default(),
+            warnings: Some(Warnings::of(&spec)),
             lost_status: None,
             away_since: None,
             stderr_error: None,
-        }
+            stream_errors: Vec::new(),
+        };
+        spec.inherited.take_if(|_| client::session().is_some_and(|it| !it.inherits()));
+        let request = match within {
+            None => Request::Run(Box::new(spec)),
+            Some(job) => Request::JobExec { job, spec: Box::new(spec) },
+        };
+        client::send(&client.link.connection(), &request, &client.streams.fds).map(|()| client)
     }
 
     fn tell(&self, note: &str) {
@@ -209,12 +244,18 @@ impl Client {
                 self.link.has_output();
             }
             match reply {
-                Reply::Started { job, .. } if self.detach => return Ok(End::Detached(job)),
+                Reply::Inherited(granted) => self.granted = granted,
                 Reply::Started { job, streamed, .. } => {
                     self.job = Some(job);
                     pipes = streamed && self.size.is_none();
-                    self.started(streamed);
+                    self.started(streamed)?;
+                    if self.detach {
+                        return Ok(End::Detached(job));
+                    }
                 }
+                Reply::Stopped { signal } => self.control.on_stopped(signal),
+                Reply::Continued => {}
+                Reply::StdinRead { len } => self.input_len = Some(len),
                 Reply::Stdout => write(std::io::stdout().lock(), &bytes)?,
                 Reply::Stderr => self.write_stderr(&bytes)?,
                 Reply::StdinTaken => self.link.input_taken(),
@@ -248,12 +289,25 @@ impl Client {
         Ok(())
     }
 
-    /// The exit status for a command that has ended with `status`, but not 0 if output is missing.
-    fn status(&self, args: &Args, status: i32) -> u8 {
+    /// Passes on the last output of a command that has ended, and gives back its unread input.
+    fn finish_streams(&mut self) {
+        self.stream_errors.extend(self.streams.finish().err().as_ref().map(unwritten));
+        match self.input.take().map_or(Ok(None), |input| input.finish(self.input_len)) {
+            Ok(note) => note.iter().for_each(|note| self.tell(note)),
+            Err(why) => self.stream_errors.push(
+                ApiError::new(Code::RunFailed, "cannot read the job's input", why)
+                    .fix("the input may be incomplete; if the job needs none, add </dev/null"),
+            ),
+        }
+    }
+
+    /// The exit status for a command that has ended with `status`, but not 0 if data is missing.
+    fn status(&mut self, args: &Args, status: i32) -> u8 {
         let error = output::flush().err().or_else(|| self.stderr_error.as_ref().map(unwritten));
-        error.iter().for_each(|error| output::error(args, error));
+        self.stream_errors.extend(error);
+        self.stream_errors.iter().for_each(|error| output::error(args, error));
         match exit_status(status) {
-            0 if error.is_some() => Code::RunFailed.status(),
+            0 if !self.stream_errors.is_empty() => Code::RunFailed.status(),
             status => status,
         }
     }
@@ -277,17 +331,24 @@ impl Client {
     }
 
     /// The job is there, and has our streams or gets them through the connection.
-    fn started(&mut self, streamed: bool) {
+    fn started(&mut self, streamed: bool) -> Result<(), ApiError> {
         self.away_since = None;
-        // First: a signal that there is no job for would end us, and leave the terminal raw.
-        self.link.has_job(streamed);
-        if streamed && self.size.is_some() && std::io::stdin().is_terminal() {
-            self.raw = Raw::new().ok();
+        match self.warnings.take() {
+            Some(warnings) => warnings.lines(self.granted).iter().for_each(|line| self.tell(line)),
+            // A client that has reconnected only to wait for the exit is not told of stops.
+            None => self.granted.job_control &= streamed,
         }
-        if streamed && !self.has_input {
-            self.has_input = true;
-            start_input(&self.link);
+        if self.detach {
+            return Ok(());
         }
+        self.control.connected(self.granted, streamed);
+        if streamed && self.input.is_none() {
+            let input = Input::start(&self.link, &self.control, self.size.is_none());
+            let failed =
+                |error| ApiError::new(Code::RunFailed, "cannot read the job's input", error);
+            self.input = Some(input.map_err(failed)?);
+        }
+        Ok(())
     }
 
     /// Whether the job may go on and is asked for again. Never if something that it wrote would be
@@ -308,7 +369,7 @@ impl Client {
         let terminal = self.size.map(|before| own_size().unwrap_or(before));
         let lost = self.lost_status.is_some();
         let request = Request::Attach(Attach { job, terminal, lost, detached: false });
-        let fds: &[i32] = if self.size.is_none() { &STREAMS } else { &[] };
+        let fds: &[i32] = if self.size.is_none() { &self.streams.fds } else { &[] };
         let since = *self.away_since.get_or_insert_with(Instant::now);
         while since.elapsed() < RESTART_TIME {
             // A daemon that is not there yet tells nobody when it is.
@@ -375,6 +436,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         workspace: None,
         login: false,
         service: None,
+        inherited: None,
     };
     spec.add_implied();
     Ok(spec)
@@ -395,8 +457,9 @@ pub(crate) fn environment() -> Vec<Arg> {
 }
 
 /// The daemon reads no more than that of anybody.
-fn check_len(request: &Request) -> Result<(), ApiError> {
-    let len = serde_json::to_vec(request).map_or(0, |json| json.len());
+fn check_len(spec: &RunSpec) -> Result<(), ApiError> {
+    let longest = Request::JobExec { job: u32::MAX, spec: Box::new(spec.clone()) };
+    let len = serde_json::to_vec(&longest).map_or(0, |json| json.len());
     if len <= REQUEST_LEN_MAX {
         return Ok(());
     }
@@ -417,40 +480,6 @@ fn wants_terminal(forced: bool, ours: [bool; 3]) -> bool {
 pub(crate) fn own_size() -> Option<WindowSize> {
     let (stdin, stdout) = (std::io::stdin(), std::io::stdout());
     sys::window_size(stdin.as_fd()).or_else(|_| sys::window_size(stdout.as_fd())).ok()
-}
-
-/// Passes signals on. Those from the keyboard come as bytes when the job has a terminal. While
-/// there is no job to pass them on to they end us, and the daemon sees that.
-fn forward_signals(link: &Arc<Link>, wanted: SigSet, has_terminal: bool) {
-    let link = link.clone();
-    thread::spawn(move || {
-        while let Ok(signal) = wanted.wait() {
-            if signal == Signal::SIGWINCH {
-                if let Some(size) = own_size().filter(|_| has_terminal) {
-                    link.say(&RunInput::Resize(size));
-                }
-            } else if !link.say(&RunInput::Signal { signal: signal as i32 }) {
-                std::process::exit(SIGNAL_BASE + signal as i32);
-            }
-        }
-    });
-}
-
-/// Reads stdin and sends it, a piece at a time.
-fn start_input(link: &Arc<Link>) {
-    let link = link.clone();
-    thread::spawn(move || {
-        let mut stdin = std::io::stdin().lock();
-        let mut buffer = vec![0; CHUNK_LEN];
-        loop {
-            // An unreadable stdin is at its end.
-            let got = stdin.read(&mut buffer).unwrap_or(0);
-            link.input(&buffer[..got]);
-            if got == 0 {
-                return;
-            }
-        }
-    });
 }
 
 fn write(stream: impl AsFd, bytes: &[u8]) -> Result<(), Stopped> {

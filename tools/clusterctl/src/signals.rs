@@ -1,8 +1,8 @@
-//! Blocks the signals that `run` forwards, and SIGWINCH, so that one thread can wait for them.
+//! Blocks signals, so that one thread can wait for them.
 
 use nix::sys::signal::{sigprocmask, SigSet, SigmaskHow, Signal};
 
-/// Signals that are passed on to the command.
+/// The signals with which users and terminals end or notify a program.
 pub(crate) const FORWARDED: [Signal; 6] = [
     Signal::SIGINT,
     Signal::SIGTERM,
@@ -12,7 +12,7 @@ pub(crate) const FORWARDED: [Signal; 6] = [
     Signal::SIGUSR2,
 ];
 
-/// Blocks them in this thread and those that it will start; to be waited for.
+/// Blocks them and `SIGWINCH` in this thread and those that it will start.
 pub(crate) fn block() -> SigSet {
     let mut set = SigSet::empty();
     for signal in FORWARDED {
@@ -21,5 +21,18 @@ pub(crate) fn block() -> SigSet {
     set.add(Signal::SIGWINCH);
     // Can only fail for arguments that make no sense.
     let _ = sigprocmask(SigmaskHow::SIG_BLOCK, Some(&set), None);
+    set
+}
+
+/// Blocks the signals that `run` passes on, which are all but those that concern this process alone.
+pub(crate) fn block_for_command() -> SigSet {
+    use Signal::*;
+    let mut set = SigSet::all();
+    for own in
+        [SIGBUS, SIGCHLD, SIGFPE, SIGILL, SIGPIPE, SIGSEGV, SIGSYS, SIGTRAP, SIGXCPU, SIGXFSZ]
+    {
+        set.remove(own);
+    }
+    let _ = set.thread_block();
     set
 }

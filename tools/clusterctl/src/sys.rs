@@ -32,6 +32,62 @@ pub(crate) fn limits() -> Vec<Limit> {
     found
 }
 
+/// The result of a `prctl` that returns a setting, or 0 if the kernel lacks it.
+pub(crate) fn option(option: i32, argument: libc::c_ulong) -> u32 {
+    let zero: libc::c_ulong = 0;
+    // SAFETY: the callers' options take numbers only, and change nothing.
+    u32::try_from(unsafe { libc::prctl(option, argument, zero, zero, zero) }).unwrap_or(0)
+}
+
+/// The execution domain of this process.
+pub(crate) fn personality() -> u32 {
+    // SAFETY: this argument changes nothing.
+    u32::try_from(unsafe { libc::personality(0xffff_ffff) }).unwrap_or(0)
+}
+
+/// Whether this thread has a NUMA memory policy.
+pub(crate) fn has_memory_policy() -> bool {
+    let mut mode: libc::c_int = 0;
+    // SAFETY: writes only the mode, which lives over the call.
+    let result = unsafe {
+        libc::syscall(libc::SYS_get_mempolicy, &raw mut mode, 0_usize, 0_usize, 0_usize, 0_usize)
+    };
+    result == 0 && mode != 0
+}
+
+/// How many bytes a pipe or a socket has to read.
+pub(crate) fn readable_len(fd: BorrowedFd<'_>) -> i32 {
+    let mut len = 0;
+    // SAFETY: FIONREAD writes an int, which lives over the call.
+    unsafe { libc::ioctl(fd.as_raw_fd(), libc::FIONREAD, &raw mut len) };
+    len
+}
+
+/// Copies from one pipe to another, without waiting and without consuming anything.
+pub(crate) fn tee(from: BorrowedFd<'_>, to: BorrowedFd<'_>, len: usize) -> nix::Result<usize> {
+    // SAFETY: takes numbers only.
+    let len = unsafe { libc::tee(from.as_raw_fd(), to.as_raw_fd(), len, libc::SPLICE_F_NONBLOCK) };
+    Errno::result(len).map(isize::unsigned_abs)
+}
+
+/// Stops this process or its whole group by a signal that all threads have blocked, as they have
+/// `SIGCONT`. Returns `false` if the kernel has discarded it, as it does for an orphaned group.
+pub(crate) fn stop_by(signal: i32, is_for_group: bool) -> bool {
+    let Ok(signal) = Signal::try_from(signal) else { return false };
+    let _ = match is_for_group {
+        true => nix::sys::signal::killpg(nix::unistd::getpgrp(), signal),
+        false => nix::sys::signal::raise(signal),
+    };
+    let set = SigSet::from(signal);
+    let _ = (set.thread_unblock(), set.thread_block());
+    let mut pending = *SigSet::empty().as_ref();
+    // SAFETY: both calls access only the set, which is initialized and lives over them.
+    unsafe {
+        libc::sigpending(&raw mut pending) == 0
+            && libc::sigismember(&raw const pending, libc::SIGCONT) == 1
+    }
+}
+
 /// Gives a signal its default action again.
 pub(crate) fn default_action(signal: Signal) -> nix::Result<()> {
     // SAFETY: SIG_DFL runs no code of ours.
@@ -64,9 +120,14 @@ static SAVE_SIGPIPE: extern "C" fn() = {
     save
 };
 
+/// Whether this program was executed with `SIGPIPE` ignored.
+pub(crate) fn was_sigpipe_ignored() -> bool {
+    WAS_SIGPIPE_IGNORED.load(Ordering::Relaxed)
+}
+
 /// Gives `SIGPIPE` the action with which this program was executed.
 pub(crate) fn restore_sigpipe() -> nix::Result<()> {
-    if WAS_SIGPIPE_IGNORED.load(Ordering::Relaxed) {
+    if was_sigpipe_ignored() {
         return Ok(());
     }
     default_action(Signal::SIGPIPE)
@@ -144,5 +205,16 @@ pub(crate) fn in_new_session(command: &mut Command, terminal: bool) {
         Ok(SigSet::empty().thread_set_mask()?)
     };
     // SAFETY: the closure only makes system calls, so it neither allocates nor takes a lock.
+    unsafe { command.pre_exec(prepare) };
+}
+
+/// Keeps the command from inheriting any descriptor above 2.
+pub(crate) fn with_standard_streams_only(command: &mut Command) {
+    let prepare = || {
+        // SAFETY: takes numbers, and closes nothing before the exec.
+        unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) };
+        Ok(())
+    };
+    // SAFETY: the closure only makes a system call, so it neither allocates nor takes a lock.
     unsafe { command.pre_exec(prepare) };
 }

@@ -2,7 +2,10 @@
 
 use crate::sys;
 use crate::table::Room;
-use nix::sys::termios::{cfmakeraw, tcgetattr, tcsetattr, SetArg, Termios};
+use nix::sys::termios::{
+    cfmakeraw, tcgetattr, tcsetattr, SetArg, SpecialCharacterIndices, Termios,
+};
+use nix::unistd::{getpgrp, tcgetpgrp};
 use std::io::Stdin;
 use std::os::fd::AsFd;
 
@@ -10,6 +13,11 @@ use std::os::fd::AsFd;
 pub(crate) fn room() -> Room {
     let size = sys::window_size(std::io::stdout().as_fd()).ok()?;
     Some(usize::from(size.columns)).filter(|columns| *columns > 0)
+}
+
+/// False if stdin is the controlling terminal, and another process group has it.
+pub(crate) fn is_foreground() -> bool {
+    tcgetpgrp(std::io::stdin()).ok().is_none_or(|group| group == getpgrp())
 }
 
 /// Raw as long as it lives.
@@ -28,11 +36,19 @@ impl Raw {
         tcsetattr(&stdin, SetArg::TCSADRAIN, &raw)?;
         Ok(Self { stdin, before })
     }
+
+    /// The character that sent `SIGINT` before.
+    pub(crate) fn interrupt_key(&self) -> u8 {
+        self.before.control_chars[SpecialCharacterIndices::VINTR as usize]
+    }
 }
 
 impl Drop for Raw {
     fn drop(&mut self) {
-        // The terminal may be gone; there is nobody left to tell.
-        let _ = tcsetattr(&self.stdin, SetArg::TCSADRAIN, &self.before);
+        // In the background, the modes are another program's.
+        if is_foreground() {
+            // The terminal may be gone; there is nobody left to tell.
+            let _ = tcsetattr(&self.stdin, SetArg::TCSADRAIN, &self.before);
+        }
     }
 }

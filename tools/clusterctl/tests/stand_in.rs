@@ -47,7 +47,12 @@ fn exited(connection: &Connection, status: i32, note: Option<&str>, again: bool)
 
 fn outcome(child: Child) -> (Option<i32>, String) {
     let Output { status, stderr, .. } = child.wait_with_output().expect("ended");
-    (status.code(), String::from_utf8_lossy(&stderr).into_owned())
+    // What a job would inherit depends on how the tests were started.
+    let said = String::from_utf8_lossy(&stderr);
+    (
+        status.code(),
+        said.split_inclusive('\n').filter(|it| !it.contains("does not inherit")).collect(),
+    )
 }
 
 /// `drain node2 2>&1 | head -2`.

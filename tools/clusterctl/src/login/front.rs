@@ -90,6 +90,7 @@ fn job_spec(shell: &Shell) -> Result<RunSpec, ApiError> {
     let mut spec = crate::run::spec(&RunArgs { command, balance: true, ..RunArgs::default() })?;
     spec.terminal = None;
     spec.login = true;
+    spec.inherited = Some(Box::new(crate::run::inherit::attributes()?));
     spec.env.retain(|entry| !entry.as_bytes().starts_with(b"SHELL="));
     spec.env.push(Arg::Text(format!("SHELL={}", shell.program.display())));
     Ok(spec)

@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn the_loss_of_the_front_is_a_hangup() {
-        // A real supervisor is started by a job's init, which resets all signals.
+        // A real supervisor has the signal actions of sshd's child.
         sys::default_action_in_children(Signal::SIGHUP).expect("set");
         let (front, supervisor) = ready();
         let _output = order(&front, "/bin/sh", "exec sleep 600");

@@ -22,7 +22,16 @@ pub(crate) fn take(jobs: &Jobs, session: &Session, input: RunInput, bytes: Vec<u
     match input {
         RunInput::Stdin => session.input(bytes),
         RunInput::Resize(size) => session.resize(size),
-        RunInput::Signal { signal } => signal_command(jobs, session, signal),
+        RunInput::Signal { signal } => {
+            if signal == libc::SIGCONT {
+                session.note_client_running();
+            }
+            signal_command(jobs, session, signal);
+        }
+        RunInput::Foreground { wanted } if !session.is_exec() => {
+            ask_init(jobs, session.job, &InitRequest::Foreground { wanted });
+        }
+        RunInput::Foreground { .. } => {}
     }
 }
 
@@ -108,17 +117,26 @@ fn signal_command(jobs: &Jobs, session: &Session, signal: i32) {
 pub(crate) fn signal_group(jobs: &Jobs, job: u32, signal: i32) {
     match jobs.cluster.job(job).filter(|r| r.main_pid() > 1) {
         Some(record) => signal_group_of(jobs, job, record.main_pid(), signal),
-        None => restart::signal_without_command(jobs, job, signal),
+        None if cancels_restart(jobs, job, signal) => {
+            restart::signal_without_command(jobs, job, signal);
+        }
+        None => {}
     }
 }
 
+/// Whether a client's signal would kill the command that is about to be restarted.
+pub(super) fn cancels_restart(jobs: &Jobs, job: u32, signal: i32) -> bool {
+    jobs.cluster.job(job).and_then(|it| it.spec).unwrap_or_default().is_ended_by(signal)
+}
+
 fn signal_group_of(jobs: &Jobs, job: u32, leader: u32, signal: i32) {
-    let Some(init) = jobs.inits.get(job) else {
-        return;
-    };
     let pid = i32::try_from(leader).map_or(0, |pid| -pid);
-    let request = InitRequest::Signal { pid, signal };
-    if let Err(error) = init.call(&request, &[], jobs.node.time(QUERY_TIME)) {
-        log::warn!("cannot signal job {job}: {error:#}");
+    ask_init(jobs, job, &InitRequest::Signal { pid, signal });
+}
+
+fn ask_init(jobs: &Jobs, job: u32, request: &InitRequest) {
+    let Some(init) = jobs.inits.get(job) else { return };
+    if let Err(error) = init.call(request, &[], jobs.node.time(QUERY_TIME)) {
+        log::warn!("job {job}: cannot pass on {request:?}: {error:#}");
     }
 }

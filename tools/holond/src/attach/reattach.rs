@@ -117,7 +117,7 @@ pub(crate) fn serve(
     if caller.uid != uid {
         other_user::withhold_terminal(&mut fds);
     }
-    let streams = <[OwnedFd; 3]>::try_from(fds).ok().filter(|_| keeps);
+    let streams = Some(fds).filter(|fds| keeps && fds.len() >= 3);
     let kept = streams.map_or_else(Weak::new, |streams| jobs.restartables.keep(job, uid, streams));
     let process = ProcessId { job, pid: record.main_pid() };
     let _ = connection.send(&Reply::Started { job, process, streamed: false });
@@ -171,7 +171,7 @@ fn had_terminal(
     let ours = jobs.sessions.add_remote(home, connection.clone());
     jobs.sessions.note_job(ours, job);
     match jobs.cluster.call(home, &Reattach { job, session: ours, size }, QUERY_TIME) {
-        Ok(Started { process, session: theirs }) => {
+        Ok(Started { process, session: theirs, .. }) => {
             told(process);
             input::pass_on(jobs, connection, home, (ours, theirs));
             true
@@ -237,7 +237,7 @@ pub(crate) fn resume(
         let (jobs, session) = (jobs.clone(), session.clone());
         tasks::spawn(move || session.finish(&jobs, status, None));
     }
-    Ok(Started { process: ProcessId { job, pid: record.main_pid() }, session: session.id })
+    Ok(Started::new(ProcessId { job, pid: record.main_pid() }, session.id))
 }
 
 /// The exit status of a job's command, if it has ended and will not be restarted.
@@ -302,7 +302,7 @@ fn follow(
     connection: &Arc<Connection>,
     job: u32,
     mut lost: Option<u32>,
-    kept: &Weak<[OwnedFd; 3]>,
+    kept: &Weak<Vec<OwnedFd>>,
 ) {
     let news = jobs.cluster.state().jobs.watch();
     let said = frames(connection);
@@ -348,14 +348,13 @@ fn follow(
                 Ok(RunInput::Signal { signal }) if home.is_some() => {
                     signal_main(jobs, home, job, signal);
                 }
-                // Any of these signals would kill a command that has just started.
-                Ok(RunInput::Signal { .. }) => {
+                Ok(RunInput::Signal { signal }) if input::cancels_restart(jobs, job, signal) => {
                     if let Err(error) = give_up(jobs, job) {
                         let _ = connection.send(&gave_up(error));
                         return;
                     }
                 }
-                Ok(RunInput::Stdin | RunInput::Resize(_)) => {}
+                Ok(_) => {}
                 Err(_) => {
                     // The client has gone, so send the signals of a terminal hangup.
                     signal_main(jobs, home, job, libc::SIGHUP);

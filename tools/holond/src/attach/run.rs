@@ -9,9 +9,10 @@ use crate::host::users::{account, Account};
 use crate::job::lifecycle::start::{self, Started};
 use crate::job::lifecycle::{exec, login, other_user};
 use crate::job::stdio::session::Client;
-use crate::job::{namespaces, Jobs};
+use crate::job::{namespaces, stdio, Jobs};
 use crate::rpc::{CallError, ACTION_TIME};
 use holon_api::frame::Connection;
+use holon_api::inherit::Priorities;
 use holon_api::request::{Reply, RunSpec};
 use holon_api::service::Setting;
 use holon_api::{ApiError, Code};
@@ -62,10 +63,16 @@ pub(crate) fn account_of(
             return Err(error.about(spec.service.as_ref().map(|_| Setting::Uid)));
         }
         spec.limits = caller.limits().map_err(cant)?;
+    }
+    if !caller.is_root() || (spec.uid.is_none() && spec.inherited.is_some()) {
         account = account.in_groups(credentials.gid, credentials.groups);
     }
     if let Some(service) = &mut spec.service {
         service.started_by = caller.uid;
+    }
+    if let Some(inherited) = &mut spec.inherited {
+        let priorities = &mut inherited.attributes.priorities;
+        *priorities = priorities.at_most(caller.priorities(connection.socket()).map_err(cant)?);
     }
     account.denied = credentials.denied;
     account.login_uid = caller.login_uid(connection.socket()).map_err(cant)?;
@@ -79,17 +86,19 @@ pub(crate) fn account_of(
 pub(crate) fn serve(
     jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
-    spec: RunSpec,
+    mut spec: RunSpec,
     (caller, account): (Caller, Account),
     mut fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
-    if caller.uid != account.uid {
-        other_user::withhold_terminal(&mut fds);
-    }
     let home = match &spec.on {
         None => jobs.node.own(),
         Some(name) => home_named(jobs, name)?,
     };
+    let is_own = caller.uid == account.uid;
+    stdio::settle(&mut spec, &mut fds, is_own && home == jobs.node.own());
+    if !is_own {
+        other_user::withhold_terminal(&mut fds);
+    }
     if home == jobs.node.own() {
         here(jobs, connection, spec, account, fds)
     } else {
@@ -123,6 +132,15 @@ fn is_relayed(spec: &RunSpec, fds: &[OwnedFd]) -> bool {
     spec.terminal.is_some() || (!spec.detach && fds.is_empty())
 }
 
+/// Tells a client that its command runs. An older one would not understand what it has inherited.
+fn announce(connection: &Connection, started: &Started, inherits: bool, streamed: bool) {
+    if inherits {
+        let _ = connection.send(&Reply::Inherited(started.granted));
+    }
+    let process = started.process;
+    let _ = connection.send(&Reply::Started { job: process.job, process, streamed });
+}
+
 fn here(
     jobs: &Arc<Jobs>,
     connection: &Arc<Connection>,
@@ -131,14 +149,13 @@ fn here(
     fds: Vec<OwnedFd>,
 ) -> Result<(), ApiError> {
     let client = (!spec.detach).then(|| Client::Local(connection.clone()));
-    let streamed = is_relayed(&spec, &fds);
+    let (streamed, inherits) = (is_relayed(&spec, &fds), spec.inherited.is_some());
     if spec.balance == Some(true) && !jobs.node.config.balance.applies(spec.balance) {
         warn_unbalanced(connection, jobs.node.name());
     }
     let start = if spec.login { login::start } else { start::start };
     let started = start(jobs, spec, account, client, fds)?;
-    let (job, process) = (started.process.job, started.process);
-    let _ = connection.send(&Reply::Started { job, process, streamed });
+    announce(connection, &started, inherits, streamed);
     if started.session != 0 {
         input::pass_here(jobs, connection, started.session);
     }
@@ -154,17 +171,18 @@ fn elsewhere(
 ) -> Result<(), ApiError> {
     let (detach, wants_balance) = (spec.detach, spec.balance == Some(true));
     let ours = if detach { 0 } else { jobs.sessions.add_remote(home, connection.clone()) };
+    let inherits = spec.inherited.is_some();
     let request = StartJob { spec, account, session: ours };
     let theirs = match jobs.cluster.call(home, &request, ACTION_TIME) {
-        Ok(Started { process, session }) => {
-            let job = process.job;
+        Ok(started) => {
+            let job = started.process.job;
             if wants_balance
                 && namespaces::find_record(jobs, job, home).is_some_and(|it| !it.balance)
             {
                 warn_unbalanced(connection, &jobs.node.config.name(home));
             }
-            let _ = connection.send(&Reply::Started { job, process, streamed: true });
-            session
+            announce(connection, &started, inherits, true);
+            started.session
         }
         Err(error) => {
             jobs.sessions.remove_remote(ours);
@@ -200,15 +218,17 @@ pub(crate) fn serve_exec(
         // Another user or a lender controls the job.
         fds.clear();
         other_user::clean_env(&mut spec.env);
+        let lower = |it: &mut Priorities| *it = it.at_most(Priorities::default());
+        spec.change_inherited(|it| lower(&mut it.attributes.priorities));
     }
+    stdio::settle(&mut spec, &mut fds, home == jobs.node.own());
     spec.portable = record.is_portable();
     let account = account_of(jobs, connection, caller, &mut spec)?;
-    let announce =
-        |process, streamed| drop(connection.send(&Reply::Started { job, process, streamed }));
+    let inherits = spec.inherited.is_some();
     if home == jobs.node.own() {
         let (streamed, client) = (is_relayed(&spec, &fds), Client::Local(connection.clone()));
         let started = exec::start(jobs, job, (spec, account), client, fds)?;
-        announce(started.process, streamed);
+        announce(connection, &started, inherits, streamed);
         input::pass_here(jobs, connection, started.session);
         return Ok(());
     }
@@ -218,7 +238,7 @@ pub(crate) fn serve_exec(
         jobs.sessions.remove_remote(ours);
         not_started(jobs, home, &format!("cannot run a command in job {job}"), error)
     })?;
-    announce(started.process, true);
+    announce(connection, &started, inherits, true);
     input::pass_on(jobs, connection, home, (ours, started.session));
     Ok(())
 }

@@ -6,6 +6,7 @@
 use super::users::Denied;
 use super::{proc_status, sys};
 use anyhow::{bail, ensure, Context, Result};
+use holon_api::inherit::Priorities;
 use holon_api::request::Limit;
 use holon_api::{ApiError, Code};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
@@ -116,6 +117,12 @@ impl Caller {
         ensure!(owner.is_ok_and(|uid| uid == self.uid), "the calling process has exited");
         let limit = |(resource, soft, hard)| Limit { resource, soft, hard };
         Ok(found.into_iter().map(limit).collect())
+    }
+
+    /// Its priorities, above which its command must not start.
+    pub(crate) fn priorities(self, socket: &UnixStream) -> Result<Priorities> {
+        let found = Priorities::of(self.pid).context("cannot read the caller's priorities")?;
+        self.ensure_alive(socket).map(|()| found)
     }
 
     /// Its current credentials and restrictions.

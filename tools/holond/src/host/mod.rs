@@ -1,6 +1,7 @@
 //! Access to this machine, and utilities. Nothing here depends on the rest of the daemon.
 
 pub(crate) mod accounts;
+pub(crate) mod attributes;
 pub(crate) mod caller;
 pub(crate) mod cgroup;
 pub(crate) mod clock;

@@ -209,18 +209,6 @@ static SET_UMASK: extern "C" fn() = {
     set
 };
 
-/// Default action for every signal, none blocked: what a new program expects.
-pub(crate) fn reset_signals() -> nix::Result<()> {
-    use nix::sys::signal::{sigprocmask, SigSet, SigmaskHow, Signal};
-    for signal in Signal::iterator() {
-        if !matches!(signal, Signal::SIGKILL | Signal::SIGSTOP) {
-            // SAFETY: SIG_DFL runs no code of ours.
-            unsafe { nix::sys::signal::signal(signal, nix::sys::signal::SigHandler::SigDfl) }?;
-        }
-    }
-    sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)
-}
-
 /// Like `kill` of nix, which knows no real-time signals.
 pub(crate) fn send_signal(pid: i32, signal: i32) -> nix::Result<()> {
     // SAFETY: takes numbers only.

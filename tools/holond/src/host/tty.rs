@@ -73,6 +73,12 @@ pub(crate) fn readable_len(fd: BorrowedFd<'_>) -> nix::Result<u32> {
     unsafe { get(fd, libc::FIONREAD) }
 }
 
+/// The space that unread output takes in a terminal or a socket.
+pub(crate) fn unsent_len(fd: BorrowedFd<'_>) -> nix::Result<u32> {
+    // SAFETY: the request writes an int.
+    unsafe { get(fd, libc::TIOCOUTQ) }
+}
+
 /// Adds a byte to the terminal's input. Unlike a write to the master, this has been processed when
 /// it returns. It needs `CAP_SYS_ADMIN`.
 pub(crate) fn inject(slave: BorrowedFd<'_>, byte: u8) -> nix::Result<()> {

@@ -1,6 +1,7 @@
 //! The event loop of a job's PID 1: serves the daemon, reaps children, and checks the PID cursor.
 
 use super::cursor::Cursor;
+use super::job_control::Session;
 use super::proto::{
     Arrival, InitConfig, InitReply, InitRequest, Numbered, Received, SpawnStep, View,
 };
@@ -85,6 +86,7 @@ pub(super) struct Init {
     /// Exits and signals that have not reached a daemon yet.
     untold: Vec<InitReply>,
     proxies: Proxies,
+    session: Session,
     empty: bool,
     cursor: Cursor,
 }
@@ -112,6 +114,7 @@ impl Init {
             taken: Vec::new(),
             untold: Vec::new(),
             proxies: Proxies::new()?,
+            session: Session::default(),
             empty: true,
             cursor,
         })
@@ -186,7 +189,7 @@ impl Init {
             for news in std::mem::take(&mut self.untold) {
                 self.say(0, news);
             }
-            self.say(0, InitReply::Count { empty: self.empty });
+            self.say(0, InitReply::Count { empty: self.empty, inherits: true });
         }
     }
 
@@ -208,13 +211,16 @@ impl Init {
     /// Executes a request, and returns the reply unless it is deferred.
     fn act(&mut self, frame: &Frame<Numbered<InitRequest>>) -> Option<InitReply> {
         match &frame.value.what {
-            InitRequest::Spawn(spec) => match spawn::begin(spec, &frame.fds, self.is_sandboxed) {
-                Ok(pending) => {
-                    self.pending.push((frame.value.number, pending));
-                    None
-                }
-                Err(reply) => Some(reply),
-            },
+            InitRequest::Spawn(spec) => {
+                let begun = spawn::begin(spec, &frame.fds, &mut self.session, self.is_sandboxed);
+                begun.map(|pending| self.pending.push((frame.value.number, pending))).err()
+            }
+            InitRequest::Foreground { wanted } => {
+                Some(match self.session.set_foreground(*wanted) {
+                    Ok(()) => InitReply::Done { pid: 0 },
+                    Err(errno) => spawn::failed(SpawnStep::Terminal, errno),
+                })
+            }
             InitRequest::Commands => {
                 let pending = self.pending.iter().map(|(_, pending)| pending.child);
                 let pids = self.commands.iter().copied().chain(pending).collect();
@@ -243,6 +249,9 @@ impl Init {
                 if *pid == -1 {
                     // Every node gets this request, so proxies would deliver the signal twice.
                     self.proxies.set(&[]);
+                }
+                if *signal == libc::SIGHUP {
+                    self.session.hang_up(*pid);
                 }
                 Some(match sys::send_signal(*pid, *signal) {
                     Ok(()) => InitReply::Done { pid: 0 },
@@ -304,6 +313,7 @@ impl Init {
             Err(errno) => Some(spawn::failed(SpawnStep::Fork, errno)),
             Ok(ForkResult::Parent { child }) => Some(InitReply::Done { pid: child.as_raw() }),
             Ok(ForkResult::Child) => {
+                self.session.leave_terminal();
                 restore_helper::run(device, wanted.image, self.arrival.is_some() && !self.is_return)
             }
         }
@@ -337,12 +347,19 @@ impl Init {
                     if self.arrival.is_some_and(|arrival| arrival.command == Some(pid)) {
                         self.early_exit = Some(status);
                     }
+                    self.session.exited(pid);
                     if self.commands.remove(&pid) {
                         self.say(0, InitReply::Exited { pid, status });
                     }
                     if let Some(received) = self.proxies.exited(pid, status) {
                         self.forward(received);
                     }
+                }
+                Child::Stopped(signal) if self.session.controls(pid) => {
+                    self.say(0, InitReply::Stopped { signal: Some(signal) });
+                }
+                Child::Continued if self.session.controls(pid) => {
+                    self.say(0, InitReply::Stopped { signal: None });
                 }
                 Child::Stopped(signal) => match self.proxies.stopped(pid) {
                     Some(received) => self.forward(received),
@@ -372,7 +389,7 @@ impl Init {
         let empty = !has_child && kill(Pid::from_raw(-1), None) == Err(Errno::ESRCH);
         if empty != self.empty {
             self.empty = empty;
-            self.say(0, InitReply::Count { empty });
+            self.say(0, InitReply::Count { empty, inherits: true });
         }
     }
 

@@ -8,7 +8,9 @@
 
 pub(crate) mod carried;
 mod cursor;
+mod inherit;
 mod ipc_limits;
+mod job_control;
 mod main_loop;
 mod plan;
 pub(crate) mod portable;

@@ -126,7 +126,7 @@ pub(crate) struct Numbered<T> {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "kebab-case")]
 pub(crate) enum InitRequest {
-    /// Starts a command; the frame has its stdin, stdout and stderr.
+    /// Starts a command; the frame has its stdin, stdout and stderr, and its further descriptors.
     Spawn(Box<SpawnSpec>),
     /// Lists the running commands that `Spawn` has started.
     Commands,
@@ -152,6 +152,11 @@ pub(crate) enum InitRequest {
         pid: i32,
         /// Signal number.
         signal: i32,
+    },
+    /// Gives the terminal to the command that is under job control, or takes it away.
+    Foreground {
+        /// Whether the command is to have it.
+        wanted: bool,
     },
     /// Replaces the set of processes on other nodes for which the init keeps a proxy.
     SetProxies {
@@ -240,12 +245,20 @@ pub(crate) enum InitReply {
         /// Its wait status as the kernel gives it.
         status: i32,
     },
+    /// Notification: the command that is under job control has stopped or continued.
+    Stopped {
+        /// The signal that has stopped it, or `None` if it runs again.
+        signal: Option<i32>,
+    },
     /// Notification: a proxy has received a signal for its process.
     Signalled(Received),
     /// Notification: the job's last process on this node has gone, or its first has appeared.
     Count {
         /// Whether there are processes other than the init.
         empty: bool,
+        /// Whether the init applies [`RunSpec::inherited`], which one of release 0.3.0 does not.
+        #[serde(default)]
+        inherits: bool,
     },
 }
 
@@ -273,6 +286,10 @@ pub(crate) enum SpawnStep {
     Request,
     /// A range of a file could not be allocated.
     Allocate,
+    /// Priorities, signals and the other inherited attributes.
+    Attributes,
+    /// The file that is its standard input.
+    Input,
 }
 
 impl SpawnStep {
@@ -289,11 +306,13 @@ impl SpawnStep {
             Self::Signal => "signal it",
             Self::Allocate => "allocate memory for a file",
             Self::Request => "prepare its process",
+            Self::Attributes => "give it your priorities and other attributes",
+            Self::Input => "open its input",
         }
     }
 
     /// All steps, indexed by their numbers on the pipe between the child and the init.
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Fork,
         Self::Terminal,
         Self::Streams,
@@ -304,5 +323,7 @@ impl SpawnStep {
         Self::Signal,
         Self::Request,
         Self::Allocate,
+        Self::Attributes,
+        Self::Input,
     ];
 }

@@ -74,6 +74,8 @@ fn pid_one(config: &InitConfig, listener: UnixListener, first_pid: u32) -> Resul
     let mut wanted = SigSet::empty();
     wanted.add(Signal::SIGCHLD);
     wanted.add(Signal::SIGTERM);
+    // This lets it change the foreground group of its terminal from the background.
+    wanted.add(Signal::SIGTTOU);
     nix::sys::signal::sigprocmask(SigmaskHow::SIG_BLOCK, Some(&wanted), None)?;
     prctl::set_name(c"holon-init").context("prctl")?;
     let device = main_loop::open_device();
@@ -82,11 +84,11 @@ fn pid_one(config: &InitConfig, listener: UnixListener, first_pid: u32) -> Resul
     // An NFS mount uses the network of the process that has made it, so this comes after the view.
     if config.sandboxed.is_some() {
         sandbox::leave_network().context("cannot isolate the job from the network")?;
-        // All other jobs share that of the daemon.
-        sys::new_session_keyring().context("cannot create the job's keyring")?;
     } else if config.has_network {
         unshare(CloneFlags::CLONE_NEWNET).context("cannot create the job's network namespace")?;
     }
+    // The jobs of all users would otherwise share the keyring of the daemon.
+    sys::new_session_keyring().context("cannot create the job's keyring")?;
     let server = main_loop::Init::new(config, listener, wanted, device, cursor)?;
     let mut told = std::io::stdout();
     writeln!(told, "{READY}")?;

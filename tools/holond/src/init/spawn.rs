@@ -1,21 +1,28 @@
 //! Starts a job's command: sets up its streams, limits and credentials between fork and exec.
 
+use super::inherit;
+use super::job_control::{self, Session};
 use super::proto::{InitReply, SpawnSpec, SpawnStep};
-use crate::host::{seccomp, sys};
+use crate::host::{attributes, seccomp, sys};
 use holon_api::arg::Arg;
 use holon_api::cpu_count::Environment;
+use holon_api::inherit::{Inherited, JobControl};
 use nix::errno::Errno;
+use nix::fcntl::OFlag;
 use nix::sys::prctl;
 use nix::sys::stat::{umask, Mode};
 use nix::unistd::{setgid, setgroups, setsid, setuid, ForkResult, Gid, Uid};
-use std::ffi::{CString, OsString};
+use std::convert::Infallible;
+use std::ffi::{CStr, CString, OsString};
+use std::fs::File;
 use std::io::{PipeReader, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 type Failed = (SpawnStep, Errno);
 
 /// The length of the child's error report: the step and the errno.
 const MESSAGE_LEN: usize = 5;
+const SHELL: &CStr = c"/bin/sh";
 
 /// A forked command whose exec has not succeeded or failed yet.
 pub(super) struct Pending {
@@ -29,23 +36,35 @@ pub(super) struct Pending {
 pub(super) fn begin(
     spec: &SpawnSpec,
     streams: &[OwnedFd],
+    session: &mut Session,
     is_sandboxed: bool,
 ) -> Result<Pending, InitReply> {
+    let inherited = spec.run.inherited.as_deref().cloned().unwrap_or_default();
+    let terminal = spec.run.terminal.and(streams.first()).map(AsFd::as_fd);
+    let control = inherited.job_control.map(|wanted| session.prepare(wanted, terminal));
+    let control = control.transpose().map_err(|errno| failed(SpawnStep::Terminal, errno))?;
     let Ok((report, told)) = std::io::pipe() else {
         return Err(failed(SpawnStep::Fork, Errno::last()));
     };
+    let told = inherit::out_of_the_way(told, &inherited).map(File::from);
+    let told = told.map_err(|errno| failed(SpawnStep::Fork, errno))?;
     match sys::fork_single_threaded() {
         Err(errno) => Err(failed(SpawnStep::Fork, errno)),
         Ok(ForkResult::Child) => {
             drop(report);
-            let (step, errno) = match become_command(spec, streams, is_sandboxed) {
-                Ok(never) => match never {},
-                Err(failure) => failure,
-            };
+            let entered = enter_session(control, terminal, &inherited);
+            let Err((step, errno)) = entered
+                .map_err(|errno| (SpawnStep::Terminal, errno))
+                .and_then(|()| become_command(spec, &inherited, streams, is_sandboxed));
             let _ = (&told).write_all(&message(step, errno));
             std::process::exit(125)
         }
-        Ok(ForkResult::Parent { child }) => Ok(Pending { child: child.as_raw(), report }),
+        Ok(ForkResult::Parent { child }) => {
+            if control.is_some() {
+                session.forked(child.as_raw());
+            }
+            Ok(Pending { child: child.as_raw(), report })
+        }
     }
 }
 
@@ -81,35 +100,37 @@ pub(super) fn failed(step: SpawnStep, errno: Errno) -> InitReply {
     InitReply::Failed { step, errno: errno as i32 }
 }
 
-/// In the child: everything up to the exec.
+/// In the child: its session, process group and controlling terminal.
+fn enter_session(
+    control: Option<JobControl>,
+    terminal: Option<BorrowedFd<'_>>,
+    inherited: &Inherited,
+) -> nix::Result<()> {
+    match control {
+        Some(how) => job_control::join(how, terminal)?,
+        None => {
+            setsid()?;
+            terminal.map_or(Ok(()), |it| sys::set_controlling_terminal(it.as_raw_fd()))?;
+        }
+    }
+    let modes = terminal.zip(inherited.terminal_modes.as_ref());
+    modes.map_or(Ok(()), |(terminal, modes)| inherit::set_modes(terminal, modes))
+}
+
+/// In the child: everything else up to the exec.
 fn become_command(
     spec: &SpawnSpec,
+    inherited: &Inherited,
     streams: &[OwnedFd],
     is_sandboxed: bool,
-) -> Result<std::convert::Infallible, Failed> {
+) -> Result<Infallible, Failed> {
     let at = |step| move |errno| (step, errno);
-    setsid().map_err(at(SpawnStep::Terminal))?;
-    // Duplicate the streams above 2 first, because one may have arrived as descriptor 0, 1 or 2.
-    let mut copies = Vec::new();
-    for stream in streams.iter().take(3) {
-        let copy = nix::fcntl::fcntl(stream, nix::fcntl::FcntlArg::F_DUPFD_CLOEXEC(10))
-            .map_err(at(SpawnStep::Streams))?;
-        copies.push(sys::take_fd(copy).map_err(|_| (SpawnStep::Streams, Errno::last()))?);
-    }
-    for (number, copy) in (0..).zip(&copies) {
-        sys::place_fd(copy.as_fd(), number).map_err(at(SpawnStep::Streams))?;
-    }
-    if spec.run.terminal.is_some() {
-        sys::set_controlling_terminal(0).map_err(at(SpawnStep::Terminal))?;
-    }
-    sys::reset_signals().map_err(at(SpawnStep::Request))?;
+    inherit::place(streams, inherited).map_err(at(SpawnStep::Streams))?;
+    let oom_score = inherit::set_attributes(inherited).map_err(at(SpawnStep::Attributes))?;
     spec.login_uid.map_or(Ok(()), set_login_uid).map_err(at(SpawnStep::User))?;
     for limit in &spec.run.limits {
         sys::set_limit(limit.resource, limit.soft, limit.hard).map_err(at(SpawnStep::Limits))?;
     }
-    // The inherited score is the daemon's, whose protection a job must not get.
-    std::fs::write("/proc/self/oom_score_adj", "0")
-        .map_err(|_| (SpawnStep::Limits, Errno::EACCES))?;
     umask(Mode::from_bits_truncate(spec.run.umask));
     for cap in (0..64).filter(|cap| spec.denied.capabilities & (1 << cap) != 0) {
         sys::bounding_drop(cap).map_err(at(SpawnStep::User))?;
@@ -118,17 +139,21 @@ fn become_command(
     setgroups(&groups).map_err(at(SpawnStep::User))?;
     setgid(Gid::from_raw(spec.gid)).map_err(at(SpawnStep::User))?;
     setuid(Uid::from_raw(spec.uid)).map_err(at(SpawnStep::User))?;
+    oom_score.finish().map_err(at(SpawnStep::Attributes))?;
     if spec.denied.new_privileges {
         prctl::set_no_new_privs().map_err(at(SpawnStep::User))?;
     }
     let cwd: OsString = spec.run.cwd.clone().into();
     nix::unistd::chdir(cwd.as_os_str()).map_err(at(SpawnStep::Directory))?;
+    inherited.input.as_ref().map_or(Ok(()), inherit::open_input).map_err(at(SpawnStep::Input))?;
     // The init does not have the filter, because each restore would then add the saved one to it.
     if is_sandboxed {
         seccomp::install(needs_set_id(spec)).map_err(at(SpawnStep::User))?;
     }
     let mut env = spec.run.env.clone();
     Environment(&mut env).add_wrappers();
+    attributes::set_signals(inherited.attributes.ignored, inherited.attributes.blocked)
+        .map_err(at(SpawnStep::Attributes))?;
     exec(&spec.run.argv, &env).map_err(at(SpawnStep::Exec))
 }
 
@@ -151,13 +176,33 @@ fn c_strings(args: &[Arg]) -> Result<Vec<CString>, Errno> {
     args.iter().map(|arg| CString::new(arg.as_bytes()).map_err(|_| Errno::EINVAL)).collect()
 }
 
+/// Executes a file. Like a shell, it passes a text file without `#!` to `/bin/sh`.
+fn exec_file(path: &CStr, args: &[CString], env: &[CString]) -> Result<Infallible, Errno> {
+    match nix::unistd::execve(path, args, env) {
+        Err(Errno::ENOEXEC) if is_text(path) => {
+            let rest = args.iter().skip(1).map(CString::as_c_str);
+            let args: Vec<&CStr> = [SHELL, path].into_iter().chain(rest).collect();
+            nix::unistd::execve(SHELL, &args, env)
+        }
+        failure => failure,
+    }
+}
+
+/// Whether the first line of a file has no zero byte, unlike a program for another machine.
+fn is_text(path: &CStr) -> bool {
+    let mut start = [0; 128];
+    let file = nix::fcntl::open(path, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
+    let len = file.and_then(|file| nix::unistd::read(file, &mut start));
+    len.is_ok_and(|len| start[..len].iter().take_while(|it| **it != b'\n').all(|it| *it != 0))
+}
+
 /// `execve` with a search along the command's own `PATH`.
-fn exec(argv: &[Arg], env: &[Arg]) -> Result<std::convert::Infallible, Errno> {
+fn exec(argv: &[Arg], env: &[Arg]) -> Result<Infallible, Errno> {
     let args = c_strings(argv)?;
     let env = c_strings(env)?;
     let program = args.first().ok_or(Errno::EINVAL)?;
     if program.as_bytes().contains(&b'/') {
-        return nix::unistd::execve(program, &args, &env);
+        return exec_file(program, &args, &env);
     }
     let path = env.iter().find_map(|e| e.as_bytes().strip_prefix(b"PATH="));
     let path = path.unwrap_or(b"/usr/local/bin:/usr/bin:/bin");
@@ -166,7 +211,7 @@ fn exec(argv: &[Arg], env: &[Arg]) -> Result<std::convert::Infallible, Errno> {
         let dir = if dir.is_empty() { &b"."[..] } else { dir };
         let full = [dir, b"/", program.as_bytes()].concat();
         let full = CString::new(full).map_err(|_| Errno::EINVAL)?;
-        let Err(errno) = nix::unistd::execve(&full, &args, &env);
+        let Err(errno) = exec_file(&full, &args, &env);
         match errno {
             Errno::ENOENT | Errno::ENOTDIR => {}
             // A later directory in the path may have an executable file of that name.

@@ -45,6 +45,7 @@ pub(crate) struct InitHandle {
     waiting: Mutex<HashMap<u64, SyncSender<InitReply>>>,
     last_number: AtomicU64,
     empty: AtomicBool,
+    inherits: AtomicBool,
 }
 
 /// A notification from an init.
@@ -52,6 +53,8 @@ pub(crate) struct InitHandle {
 pub(crate) enum InitEvent {
     /// A command has exited: its PID in the job, and its wait status.
     Exited(i32, i32),
+    /// The command that is under job control was stopped by this signal, or has continued.
+    Stopped(Option<i32>),
     /// A proxy has received a signal.
     Signalled(Received),
     /// The job has gained its first process on this node besides the init, or has lost its last.
@@ -87,6 +90,7 @@ impl InitHandle {
             waiting: Mutex::default(),
             last_number: AtomicU64::default(),
             empty: AtomicBool::new(false),
+            inherits: AtomicBool::new(true),
         })
     }
 
@@ -121,6 +125,11 @@ impl InitHandle {
         self.empty.load(Ordering::Acquire)
     }
 
+    /// Whether it passes a caller's state on to a command. One from before an upgrade may not.
+    pub(crate) fn inherits(&self) -> bool {
+        self.inherits.load(Ordering::Acquire)
+    }
+
     /// Reads the init's messages until it exits.
     pub(crate) fn read(&self, news: &dyn Fn(&Self, InitEvent)) {
         loop {
@@ -141,7 +150,9 @@ impl InitHandle {
         match said.what {
             InitReply::Exited { pid, status } => news(self, InitEvent::Exited(pid, status)),
             InitReply::Signalled(received) => news(self, InitEvent::Signalled(received)),
-            InitReply::Count { empty } => {
+            InitReply::Stopped { signal } => news(self, InitEvent::Stopped(signal)),
+            InitReply::Count { empty, inherits } => {
+                self.inherits.store(inherits, Ordering::Release);
                 self.empty.store(empty, Ordering::Release);
                 news(self, InitEvent::Count);
             }
@@ -245,7 +256,8 @@ mod tests {
         let error = asker.join().expect("no panic").expect_err("nobody will answer");
         assert_eq!(error.to_string(), "the job's init closed the connection");
         let init = Connection::new(listener.accept().expect("the same daemon again").0);
-        init.send(&Numbered { number: 0, what: InitReply::Count { empty: true } }).expect("sent");
+        init.send(&Numbered { number: 0, what: InitReply::Count { empty: true, inherits: true } })
+            .expect("sent");
         assert_eq!(told.recv_timeout(LONG), Ok(InitEvent::Count));
         assert!(handle.is_empty());
 

@@ -22,8 +22,8 @@ const LOG_MODE: u32 = 0o600;
 
 /// Both ends of a command's standard streams.
 pub(crate) struct Stdio {
-    /// For the command: stdin, stdout, stderr.
-    pub(crate) command: [OwnedFd; 3],
+    /// For the command: stdin, stdout, stderr, and the further descriptors that it inherits.
+    pub(crate) command: Vec<OwnedFd>,
     /// The daemon's ends.
     pub(crate) ours: DaemonEnds,
 }
@@ -41,6 +41,8 @@ pub(crate) struct DaemonEnds {
     pub(crate) is_terminal: bool,
     /// Output that was read and did not reach an earlier client.
     pub(crate) unsent: Vec<u8>,
+    /// Whether the client wants to know how much the command has read from the pipe `input`.
+    pub(crate) reports_input: bool,
 }
 
 impl DaemonEnds {
@@ -56,7 +58,7 @@ impl DaemonEnds {
 pub(crate) fn detached(job: u32, account: &Account, is_again: bool) -> Result<Stdio> {
     let log = log(job, account, is_again)?;
     let null = File::open("/dev/null").context("/dev/null")?;
-    let command = [null.into(), log.try_clone()?.into(), log.into()];
+    let command = vec![null.into(), log.try_clone()?.into(), log.into()];
     Ok(Stdio { command, ours: DaemonEnds::default() })
 }
 
@@ -116,26 +118,43 @@ fn clear_set_id(path: &Path, data: &Metadata) -> io::Result<()> {
 
 /// The streams of a command that has a client. `fds` are that client's own, if it has sent them.
 pub(crate) fn attended(spec: &RunSpec, uid: u32, fds: Vec<OwnedFd>) -> Result<Stdio> {
-    match (spec.terminal, <[OwnedFd; 3]>::try_from(fds)) {
-        (Some(size), _) => terminal(size, uid),
-        (None, Ok(command)) => Ok(Stdio { command, ours: DaemonEnds::default() }),
-        (None, Err(_)) => pipes(uid),
+    let mut stdio = match spec.terminal {
+        Some(size) => terminal(size, uid)?,
+        None if fds.is_empty() => pipes(uid, spec.inherited.is_some())?,
+        None => Stdio { command: Vec::new(), ours: DaemonEnds::default() },
+    };
+    stdio.command.extend(fds);
+    Ok(stdio)
+}
+
+/// Makes a request and the descriptors that have come with it agree. Those besides the standard
+/// streams are dropped unless `keeps_further`.
+pub(crate) fn settle(spec: &mut RunSpec, fds: &mut Vec<OwnedFd>, keeps_further: bool) {
+    let standard = if spec.terminal.is_some() { 0 } else { 3 };
+    let further = spec.inherited.as_ref().map_or(0, |it| it.descriptors.len());
+    if spec.detach || fds.len() != standard + further {
+        fds.clear();
+    }
+    if fds.is_empty() || !keeps_further {
+        fds.truncate(standard);
+        spec.change_inherited(|it| it.descriptors.clear());
     }
 }
 
 /// Pipes, for a client without a terminal whose own streams the command cannot have.
-fn pipes(uid: u32) -> Result<Stdio> {
+fn pipes(uid: u32, reports_input: bool) -> Result<Stdio> {
     let pipe = || {
         let ends = io::pipe().context("pipe")?;
         give_to(&ends.0, uid).map(|()| ends)
     };
     let ((stdin, input), (output, stdout), (errors, stderr)) = (pipe()?, pipe()?, pipe()?);
     Ok(Stdio {
-        command: [stdin.into(), stdout.into(), stderr.into()],
+        command: vec![stdin.into(), stdout.into(), stderr.into()],
         ours: DaemonEnds {
             input: Some(input.into()),
             output: Some(output.into()),
             errors: Some(errors.into()),
+            reports_input,
             ..DaemonEnds::default()
         },
     })
@@ -176,9 +195,9 @@ pub(crate) fn extra_portable_terminal(init_pid: i32, uid: u32, size: WindowSize)
 }
 
 /// Opens the slave of an existing terminal as the streams of a command.
-pub(crate) fn slave_streams(master: BorrowedFd<'_>) -> io::Result<[OwnedFd; 3]> {
+pub(crate) fn slave_streams(master: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
     let slave = tty::open_slave(master, 0)?;
-    Ok([slave.try_clone()?, slave.try_clone()?, slave])
+    Ok(vec![slave.try_clone()?, slave.try_clone()?, slave])
 }
 
 /// Opening `/dev/stdout` and the like checks the owner of the pipe or terminal behind it.
@@ -190,7 +209,7 @@ fn give_to(stream: impl AsFd, uid: u32) -> Result<()> {
 /// The streams of a command that runs on this terminal.
 pub(crate) fn of_terminal(pty: OpenptyResult, size: WindowSize) -> Result<Stdio> {
     sys::set_window_size(pty.master.as_fd(), size.rows, size.columns).context("TIOCSWINSZ")?;
-    let command = [pty.slave.try_clone()?, pty.slave.try_clone()?, pty.slave];
+    let command = vec![pty.slave.try_clone()?, pty.slave.try_clone()?, pty.slave];
     Ok(Stdio { command, ours: DaemonEnds::of_terminal(pty.master)? })
 }
 
@@ -199,6 +218,25 @@ mod tests {
     use super::*;
     use crate::host::users::account;
     use std::io::Write;
+
+    #[test]
+    fn a_request_gets_only_the_descriptors_that_it_names() {
+        let settled = |count, terminal, keeps_further| {
+            let descriptors = vec![5, 63];
+            let inherited = holon_api::inherit::Inherited { descriptors, ..Default::default() };
+            let mut spec =
+                RunSpec { inherited: Some(inherited.into()), terminal, ..Default::default() };
+            let null = |_| File::open("/dev/null").expect("open").into();
+            let mut fds: Vec<OwnedFd> = (0..count).map(null).collect();
+            settle(&mut spec, &mut fds, keeps_further);
+            (fds.len(), spec.inherited.expect("kept").descriptors.len())
+        };
+        assert_eq!(settled(5, None, true), (5, 2));
+        assert_eq!(settled(5, None, false), (3, 0));
+        assert_eq!(settled(4, None, true), (0, 0));
+        assert_eq!(settled(2, Some(WindowSize::default()), true), (2, 2));
+        assert_eq!(settled(2, Some(WindowSize::default()), false), (0, 0));
+    }
 
     #[test]
     fn only_a_later_run_goes_on_with_a_log() {

@@ -156,7 +156,7 @@ fn repeat_command(jobs: &Arc<Jobs>, run: &JobRecord) -> anyhow::Result<()> {
     let record = resumed.context("it has been updated or stopped")?;
     log::info!("job {job}: there is no quorum; repeating its command in run {}", run.restarts());
     start::set_env(jobs, &mut spec, &record);
-    let streams = streams.each_ref().map(AsRawFd::as_raw_fd);
+    let streams: Vec<_> = streams.iter().map(AsRawFd::as_raw_fd).collect();
     match start::spawn(jobs, &init, &spec, &record.command_account(), &streams) {
         Ok(pid) => drop(start::note_started(jobs, job, pid)),
         Err(error) => fail(jobs, &record, error.to_string()),

@@ -31,7 +31,12 @@ pub(crate) fn run(args: &Args, grant: &Grant) -> Result<u8, ApiError> {
     let uid = nix::unistd::geteuid().as_raw();
     policy::check_login(grant, uid, std::env::var("SSH_ORIGINAL_COMMAND").ok().as_deref())?;
     let server = Server { grant: grant.clone(), area: Area::new(&args.socket)? };
-    let greeting = Greeting { versions: vec![VERSION], uid, services: policy::services(grant) };
+    let greeting = Greeting {
+        versions: vec![VERSION],
+        uid,
+        services: policy::services(grant),
+        inherits: true,
+    };
     serve(&Arc::new(server), &greeting)
         .map(|()| 0)
         .map_err(|error| ApiError::new(Code::Failure, "cannot serve the client", error))

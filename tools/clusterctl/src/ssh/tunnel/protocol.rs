@@ -62,6 +62,9 @@ pub(crate) struct Greeting {
     pub(crate) uid: u32,
     /// What the client's key may use.
     pub(crate) services: Vec<Service>,
+    /// Whether it accepts `RunSpec::inherited`, which release 0.3.0 would refuse.
+    #[serde(default)]
+    pub(crate) inherits: bool,
 }
 
 impl Greeting {
@@ -138,7 +141,12 @@ mod tests {
 
     #[test]
     fn the_greeting_is_found_after_a_bounded_amount_of_other_output() {
-        let greeting = Greeting { versions: vec![VERSION], uid: 7, services: vec![Service::Api] };
+        let greeting = Greeting {
+            versions: vec![VERSION],
+            uid: 7,
+            services: vec![Service::Api],
+            inherits: true,
+        };
         let mut bytes = b"Welcome\nno newline".to_vec();
         assert_eq!(Greeting::read(&mut &bytes[..]).expect("read"), None);
         greeting.write(&mut bytes).expect("written");

@@ -55,6 +55,11 @@ impl Session {
         self.greeting.uid
     }
 
+    /// Whether the server passes a caller's state on to its command.
+    pub(crate) fn inherits(&self) -> bool {
+        self.greeting.inherits
+    }
+
     pub(crate) fn is_lost(&self) -> bool {
         self.mux.loss().is_some()
     }

@@ -65,6 +65,9 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
             }
         }
         InitEvent::Signalled(received) => crate::job::mirror::signals::forward(jobs, job, received),
+        InitEvent::Stopped(signal) => {
+            jobs.sessions.of_job(job).iter().for_each(|session| session.note_stop(jobs, signal));
+        }
         InitEvent::Count => {
             let is_finishing = |r: JobRecord| r.state() == JobState::Finishing;
             if jobs.cluster.job(job).is_some_and(is_finishing) {

@@ -58,7 +58,7 @@ pub(crate) fn start(
     job: u32,
     (mut spec, account): (RunSpec, Account),
     client: Client,
-    fds: Vec<OwnedFd>,
+    mut fds: Vec<OwnedFd>,
 ) -> Result<Started, ApiError> {
     let refuse = |why: String| {
         ApiError::new(Code::RunFailed, format!("cannot run a command in job {job}"), why)
@@ -95,6 +95,10 @@ pub(crate) fn start(
         // The job's user controls the command, and must not gain root's limits through it.
         spec.limits.clone_from(&record.limits);
     }
+    // The init's session is for the job's first command, and the input is the client's own.
+    spec.change_inherited(|it| (it.job_control, it.input) = (None, None));
+    let has_own_terminal = spec.terminal.is_some() && record.is_portable();
+    stdio::settle(&mut spec, &mut fds, init.inherits() && !has_own_terminal);
     let streams = match spec.terminal.filter(|_| record.is_portable()) {
         Some(size) => stdio::extra_portable_terminal(init.pid, account.uid, size),
         None => stdio::attended(&spec, account.uid, fds),
@@ -105,7 +109,7 @@ pub(crate) fn start(
     start::set_env(jobs, &mut spec, &record);
 
     jobs.execs.table().starting += 1;
-    let raw = [0, 1, 2].map(|i: usize| command[i].as_raw_fd());
+    let raw: Vec<_> = command.iter().map(AsRawFd::as_raw_fd).collect();
     let spawned =
         start::spawn(jobs, &init, &spec, &account, &raw).map(|pid| ProcessId { job, pid });
     let mut table = jobs.execs.table();
@@ -118,7 +122,8 @@ pub(crate) fn start(
     if table.starting == 0 {
         table.early.clear();
     }
-    spawned.map(|process| Started { process, session: session.id })
+    spec.inherited.take_if(|_| !init.inherits());
+    spawned.map(|process| Started::with(process, session.id, &spec))
 }
 
 /// Shells and `tmux` look these directories up when they start, and would wait at a stub.

@@ -34,7 +34,7 @@ pub(crate) fn start(
         let attempt = || join(jobs, &record, spec.clone(), &account, &fds);
         if let Some(process) = MutexGuard::unlocked(&mut held, attempt)? {
             // Nothing is relayed, and the login learns its exit status without the daemon.
-            return Ok(Started { process, session: 0 });
+            return Ok(Started::new(process, 0));
         }
         ending = Some(record.job);
     }
@@ -43,9 +43,9 @@ pub(crate) fn start(
 
 /// Whether a request has no option that would apply to the user's later logins.
 pub(super) fn is_plain(spec: &RunSpec) -> bool {
-    let RunSpec { argv, env, cwd, umask, limits, login, .. } = spec.clone();
-    let balance = Some(true);
-    *spec == RunSpec { argv, env, cwd, umask, limits, login, balance, ..RunSpec::default() }
+    let RunSpec { argv, env, cwd, umask, limits, login, inherited, .. } = spec.clone();
+    let plain = RunSpec { balance: Some(true), ..RunSpec::default() };
+    *spec == RunSpec { argv, env, cwd, umask, limits, login, inherited, ..plain }
 }
 
 /// The job of a user's logins. If there are two, the older one is ending.

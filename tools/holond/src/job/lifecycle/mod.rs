@@ -1,6 +1,7 @@
 //! Starts, restarts and ends jobs and the commands in them.
 
 pub(crate) mod adopt;
+mod command;
 pub(crate) mod end;
 pub(crate) mod exec;
 pub(crate) mod failure;

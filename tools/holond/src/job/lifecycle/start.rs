@@ -1,6 +1,7 @@
 //! Starts a job on its home.
 
-use super::{end, login, logout, periodic, quota, rivals};
+pub(crate) use super::command::spawn;
+use super::{command, end, login, logout, periodic, quota, rivals};
 use crate::cluster::agreement::{number, upgrade};
 use crate::cluster::nodes::load;
 use crate::cluster::record::carried::Carried;
@@ -14,24 +15,22 @@ use crate::cluster::table::store;
 use crate::host::tasks;
 use crate::host::time::now_rfc3339;
 use crate::host::users::Account;
-use crate::init::proto::{InitReply, InitRequest, SpawnSpec, SpawnStep};
 use crate::init::{sandbox, workspace};
-use crate::job::init_handle::InitHandle;
 use crate::job::namespaces::ensure_init;
 use crate::job::requests::BindTrace;
 use crate::job::stdio::session::{self, Client, Purpose};
 use crate::job::stdio::{self, Stdio};
 use crate::job::{address, Jobs};
-use crate::rpc::{ACTION_TIME, QUERY_TIME};
+use crate::rpc::QUERY_TIME;
 use anyhow::Result;
 use holon_api::arg::{command_line, Arg};
 use holon_api::cpu_count::{self, Environment};
+use holon_api::inherit::Granted;
 use holon_api::request::{Restart, RunSpec};
 use holon_api::rows::EventRow;
 use holon_api::{ApiError, Code, EventKind, ProcessId};
-use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -42,6 +41,22 @@ pub(crate) struct Started {
     pub(crate) process: ProcessId,
     /// The home's number of the session; 0 if detached.
     pub(crate) session: u64,
+    /// What the command has inherited.
+    #[serde(default)]
+    pub(crate) granted: Granted,
+}
+
+impl Started {
+    /// A command without inherited state, or one that was running already.
+    pub(crate) fn new(process: ProcessId, session: u64) -> Self {
+        Self { process, session, granted: Granted::default() }
+    }
+
+    /// A command that was started with this request.
+    pub(crate) fn with(process: ProcessId, session: u64, spec: &RunSpec) -> Self {
+        let granted = spec.inherited.as_ref().map(|it| it.granted()).unwrap_or_default();
+        Self { process, session, granted }
+    }
 }
 
 pub(crate) fn cant(why: impl std::fmt::Display) -> ApiError {
@@ -245,9 +260,8 @@ pub(crate) fn start_record(
     fds: Vec<OwnedFd>,
 ) -> Result<Started, ApiError> {
     let job = record.job;
-    let account = record.command_account();
     let is_attended = client.is_some();
-    let without_command = Started { process: ProcessId { job, pid: 0 }, session: 0 };
+    let without_command = Started::new(ProcessId { job, pid: 0 }, 0);
     if !jobs.supervisor().begin_run(record)? {
         return Ok(without_command);
     }
@@ -266,9 +280,7 @@ pub(crate) fn start_record(
         .map(|purpose| session::begin(jobs, job, client.unwrap_or(Client::Nobody), ours, purpose))
         .transpose()
         .map_err(|e| cant(format!("cannot set up its standard streams: {e}")))?;
-    let raw = [0, 1, 2].map(|i: usize| command[i].as_raw_fd());
-    let spawned = spawn(jobs, &init, &spec, &account, &raw);
-    let pid = match spawned {
+    let pid = match command::spawn_first(jobs, &init, record, &mut spec, &command, is_attended) {
         Ok(pid) => pid,
         Err(error) => {
             if let Some(session) = session {
@@ -278,13 +290,13 @@ pub(crate) fn start_record(
         }
     };
     if record.restart == Restart::Exec {
-        jobs.restartables.keep(job, account.uid, command);
+        jobs.restartables.keep(job, record.account.uid, command);
     }
     if !note_started(jobs, job, pid) {
         return Err(cant("it was ended while it was starting"));
     }
     let session = session.filter(|_| is_attended).map_or(0, |session| session.id);
-    Ok(Started { process: ProcessId { job, pid }, session })
+    Ok(Started::with(ProcessId { job, pid }, session, &spec))
 }
 
 /// Records that the command has started. Returns `false` if the job has ended in the meantime.
@@ -334,10 +346,11 @@ pub(crate) fn respawn(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiErr
         jobs.restartables.keep(job, record.account.uid, log.command);
         jobs.cluster.state().jobs.change_own(jobs.node.own(), job, |r| r.has_log = true);
         spec.terminal = None;
+        spec.change_inherited(|it| it.job_control = None);
     }
     let streams =
         jobs.restartables.streams(job).ok_or_else(|| cant("it was ended while it was starting"))?;
-    let raw = [0, 1, 2].map(|i: usize| streams[i].as_raw_fd());
+    let raw: Vec<_> = streams.iter().map(AsRawFd::as_raw_fd).collect();
     let run = (job, record.restarts());
     let next = jobs.cluster.state().jobs.apply(jobs.node.own(), run, Event::Respawning);
     next.ok_or_else(|| cant("it was ended while it was starting"))?;
@@ -424,83 +437,5 @@ fn set_cluster_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
     let count = jobs.node.config.balance.cpu_count(own, others);
     if count > own && !record.node_cpus {
         env.set_count(count);
-    }
-}
-
-pub(crate) fn spawn(
-    jobs: &Jobs,
-    init: &InitHandle,
-    spec: &RunSpec,
-    account: &Account,
-    streams: &[RawFd],
-) -> Result<u32, ApiError> {
-    let request = InitRequest::Spawn(Box::new(SpawnSpec {
-        run: spec.clone(),
-        uid: account.uid,
-        gid: account.gid,
-        groups: account.groups.clone(),
-        denied: account.denied,
-        login_uid: account.login_uid,
-    }));
-    let reply = init
-        .call(&request, streams, jobs.node.time(ACTION_TIME))
-        .map_err(|error| cant(format!("{error:#}")))?;
-    match reply {
-        InitReply::Done { pid } => {
-            jobs.note_command(init.instance.job);
-            Ok(pid.unsigned_abs())
-        }
-        InitReply::Failed { step, errno } => Err(spawn_error(spec, step, Errno::from_raw(errno))),
-        InitReply::Commands { .. }
-        | InitReply::Exited { .. }
-        | InitReply::Signalled { .. }
-        | InitReply::Count { .. } => Err(cant("unexpected reply from the job's init")),
-    }
-}
-
-fn spawn_error(spec: &RunSpec, step: SpawnStep, errno: Errno) -> ApiError {
-    let command = spec.argv.first().map(Arg::to_lossy).unwrap_or_default();
-    let what = format!("cannot run {command}");
-    match step {
-        SpawnStep::Exec | SpawnStep::Directory if errno == Errno::ENOENT && spec.portable => {
-            let (code, why) = match step {
-                SpawnStep::Exec => (Code::RunNotFound, "command not found".into()),
-                _ => (Code::RunFailed, format!("it cannot see {}", spec.cwd.to_lossy())),
-            };
-            if spec.may_leave {
-                let fix = "with --may-leave, a job sees only the directories that it carries, and \
-                           /usr without /usr/local; copy the program to its working directory";
-                return ApiError::new(code, what, why).fix(fix);
-            }
-            if spec.service.is_some() {
-                let fix = "a service sees only its volumes, NFS mounts, /usr, /opt and /etc";
-                return ApiError::new(code, what, why).fix(fix);
-            }
-            ApiError::new(code, what, why).fix(
-                "a portable job sees only its working directory, NFS mounts, /usr, /opt, /etc and \
-                 its own empty /tmp; add directories with --carry, or choose another with --cwd",
-            )
-        }
-        SpawnStep::Exec if errno == Errno::ENOENT => {
-            ApiError::new(Code::RunNotFound, what, "command not found")
-        }
-        SpawnStep::Exec => ApiError::new(Code::RunNotExecutable, what, errno.desc()),
-        SpawnStep::Directory => {
-            let why = format!("directory {}: {}", spec.cwd.to_lossy(), errno.desc());
-            ApiError::new(Code::RunFailed, what, why)
-                .fix("use --cwd to choose a directory that exists on the job's home")
-        }
-        SpawnStep::Fork
-        | SpawnStep::Terminal
-        | SpawnStep::Streams
-        | SpawnStep::Limits
-        | SpawnStep::User
-        | SpawnStep::Allocate
-        | SpawnStep::Signal
-        | SpawnStep::Request => ApiError::new(
-            Code::RunFailed,
-            what,
-            format!("cannot {}: {}", step.action(), errno.desc()),
-        ),
     }
 }

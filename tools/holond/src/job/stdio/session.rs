@@ -9,6 +9,8 @@
 //! so a slow reader slows the writer instead of filling a buffer.
 
 mod handover;
+mod input;
+mod stops;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +23,7 @@ use handover::InputGate;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, WindowSize};
 use holon_api::Code;
+use input::InputPipe;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
@@ -29,12 +32,15 @@ use std::fs::File;
 use std::io::{PipeReader, PipeWriter, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{sync_channel, SyncSender};
+use std::sync::mpsc::{sync_channel, SyncSender, TrySendError};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
+use stops::Stops;
 
 const CHUNK_LEN: usize = 32 << 10;
+/// Ctrl-D, the default end-of-file character.
+const END_OF_FILE: u8 = 4;
 /// The capacity of the input queue. It needs room for one chunk and the terminal's end of file.
 const PIECES_MAX: usize = 4;
 /// The timeout for delivering a chunk, which takes as long as the client takes to read it. The loss
@@ -71,8 +77,12 @@ pub(crate) struct Session {
     pub(crate) purpose: Purpose,
     client: Client,
     input: Mutex<Option<SyncSender<Vec<u8>>>>,
+    /// Where that input goes, unless it is a terminal.
+    pipe: Option<InputPipe>,
+    reports_input: bool,
     gate: InputGate,
-    terminal: Option<OwnedFd>,
+    stops: Stops,
+    terminal: Option<File>,
     /// Whether what was typed last ended a line.
     at_line_start: AtomicBool,
     pumps: Mutex<Vec<JoinHandle<()>>>,
@@ -244,7 +254,7 @@ impl Sessions {
             return Some(DaemonEnds::of_terminal(left));
         }
         let session = self.of_job(job)?;
-        let terminal = session.terminal.as_ref()?.try_clone();
+        let terminal = session.terminal.as_ref()?.try_clone().map(OwnedFd::from);
         let unsent = {
             let mut unsent = session.unsent();
             session.is_cut.store(true, Ordering::Release);
@@ -295,9 +305,9 @@ pub(crate) fn begin(
     purpose: Purpose,
 ) -> std::io::Result<Arc<Session>> {
     let (done_seen, done) = std::io::pipe()?;
-    let terminal = match &ours.input {
-        Some(input) if ours.is_terminal => Some(input.try_clone()?),
-        _ => None,
+    let (terminal, pipe) = match ours.input {
+        input if ours.is_terminal => (input.map(File::from), None),
+        input => (None, input.map(InputPipe::new).transpose()?),
     };
     let session = Arc::new(Session {
         id: jobs.sessions.number(),
@@ -305,7 +315,10 @@ pub(crate) fn begin(
         purpose,
         client,
         input: Mutex::default(),
+        pipe,
+        reports_input: ours.reports_input,
         gate: InputGate::default(),
+        stops: Stops::default(),
         terminal,
         at_line_start: AtomicBool::new(true),
         pumps: Mutex::default(),
@@ -319,8 +332,8 @@ pub(crate) fn begin(
     if let Some(terminal) = session.terminal.as_ref().filter(|_| !session.is_exec()) {
         fd_store::keep(job, terminal.as_fd());
     }
-    if let Some(input) = ours.input {
-        session.start_input(jobs, input);
+    if session.terminal.is_some() || session.pipe.is_some() {
+        session.start_input(jobs);
     }
     for (from, output) in
         [(ours.output, SessionOutput::Stdout), (ours.errors, SessionOutput::Stderr)]
@@ -349,20 +362,26 @@ impl Session {
         self.gate.abandon_if_paused();
         self.done.lock().take();
         self.input.lock().take();
+        self.pipe.as_ref().map(InputPipe::close);
     }
 
-    fn start_input(self: &Arc<Self>, jobs: &Arc<Jobs>, input: OwnedFd) {
+    fn start_input(self: &Arc<Self>, jobs: &Arc<Jobs>) {
         let (sender, pieces) = sync_channel::<Vec<u8>>(PIECES_MAX);
         *self.input.lock() = Some(sender);
         let (jobs, session) = (jobs.clone(), self.clone());
         tasks::spawn(move || {
-            let mut input = File::from(input);
             for piece in pieces {
                 let Some(_writing) = session.gate.enter() else { return };
-                // If the command has closed its stdin, the data is discarded.
-                let _ = input.write_all(&piece);
+                if session.pipe.as_ref().is_some_and(|pipe| !pipe.pass(&piece)) {
+                    break;
+                }
+                if let Some(mut terminal) = session.terminal.as_ref() {
+                    // The data is discarded if the terminal has hung up.
+                    let _ = terminal.write_all(&piece);
+                }
                 session.emit(&jobs, &SessionOutput::StdinTaken, &[]);
             }
+            session.pipe.as_ref().map(InputPipe::close);
         });
     }
 
@@ -378,10 +397,11 @@ impl Session {
                 let _ = sender.try_send(end_of_file(at_line_start));
             }
             *input = None;
-        } else if let Some(Err(error)) = input.as_ref().map(|sender| sender.try_send(bytes)) {
+        } else if let Some(Err(TrySendError::Full(_))) = input.as_ref().map(|it| it.try_send(bytes))
+        {
             // The queue is full only if the client has not waited for `StdinTaken`.
             log::warn!(
-                "job {}: closing its stdin, because the client ignored flow control: {error}",
+                "job {}: closing its stdin, because the client ignored flow control",
                 self.job
             );
             *input = None;
@@ -474,7 +494,9 @@ impl Session {
 
     /// Sends the remaining output of a command that has exited, and then its status.
     pub(crate) fn finish(&self, jobs: &Arc<Jobs>, status: i32, note: Option<String>) {
+        self.wake_client(jobs);
         self.drain();
+        let unread = self.report_input(jobs);
         let outcome = match self.is_exec() {
             true => Some((status, None)),
             false => end::await_outcome(jobs, self.job, status),
@@ -483,13 +505,24 @@ impl Session {
             return self
                 .lose(jobs, "its home lost the quorum before it had recorded the exit".into());
         };
-        let mut notes = Vec::from_iter(note.into_iter().chain(results));
+        let mut notes = Vec::from_iter(note.into_iter().chain(results).chain(unread));
         if self.has_lost_output.load(Ordering::Relaxed) {
             notes.push("some of its output could not be delivered".into());
             status = if status == 0 { Code::RunFailed.status().into() } else { status };
         }
         let note = (!notes.is_empty()).then(|| notes.join("; "));
         self.end(jobs, &SessionOutput::Exited { status, note, again: false });
+    }
+
+    /// Tells the client how much the command has read. Input that has reached a terminal cannot be
+    /// given back, so a note about it is returned instead.
+    fn report_input(&self, jobs: &Arc<Jobs>) -> Option<String> {
+        if let Some(len) = self.pipe.as_ref().map(InputPipe::close).filter(|_| self.reports_input) {
+            self.emit(jobs, &SessionOutput::StdinRead { len }, &[]);
+        }
+        let is_attached = !matches!(self.purpose, Purpose::Detached(_));
+        let len = input::discard_unread(self.terminal.as_ref().filter(|_| is_attached)?.as_fd());
+        (len > 0).then(|| format!("it has not read the last {len} bytes of input, which are lost"))
     }
 
     /// Tells the client why this run of the job was lost, and that it may wait for a restart.
@@ -509,9 +542,10 @@ impl Session {
     }
 
     fn end(&self, jobs: &Arc<Jobs>, last: &SessionOutput) {
+        self.wake_client(jobs);
         self.drain();
         self.emit(jobs, last, &[]);
-        self.input.lock().take();
+        self.stop_threads();
         jobs.sessions.remove(self.id);
     }
 }
@@ -519,9 +553,7 @@ impl Session {
 /// The terminal input that signals end of file. In the middle of a line it takes two Ctrl-D,
 /// because the first only flushes the line.
 fn end_of_file(at_line_start: bool) -> Vec<u8> {
-    /// Ctrl-D, the default end-of-file character.
-    const VEOF: u8 = 4;
-    vec![VEOF; if at_line_start { 1 } else { 2 }]
+    vec![END_OF_FILE; if at_line_start { 1 } else { 2 }]
 }
 
 /// Sends a session's output to a client of this daemon.
@@ -530,6 +562,9 @@ pub(crate) fn deliver(connection: &Connection, output: &SessionOutput, bytes: &[
         SessionOutput::Stdout => Reply::Stdout,
         SessionOutput::Stderr => Reply::Stderr,
         SessionOutput::StdinTaken => Reply::StdinTaken,
+        SessionOutput::StdinRead { len } => Reply::StdinRead { len: *len },
+        SessionOutput::Stopped { signal } => Reply::Stopped { signal: *signal },
+        SessionOutput::Continued => return stops::wake(connection),
         SessionOutput::Replaced => Reply::Done { note: "another client has attached".into() },
         SessionOutput::HomeMoved => Reply::HomeMoved,
         SessionOutput::Exited { status, note, again } => {
@@ -549,6 +584,12 @@ pub(crate) enum SessionOutput {
     Stderr,
     /// The last bytes for stdin were taken.
     StdinTaken,
+    /// The command has read this many bytes of its input in all.
+    StdinRead { len: u64 },
+    /// This signal has stopped a command that is under job control.
+    Stopped { signal: i32 },
+    /// That command runs again, or has ended.
+    Continued,
     /// Another client has the terminal of a detached job now.
     Replaced,
     /// The terminal has moved with the job's home.

@@ -13,8 +13,8 @@ use std::sync::{Arc, Weak};
 /// The number of unfinished closes at which a user's further streams are refused.
 const CLOSING_MAX: usize = 64;
 
-/// A command's stdin, stdout and stderr.
-type Streams = Arc<[OwnedFd; 3]>;
+/// A command's stdin, stdout and stderr, and its further descriptors.
+type Streams = Arc<Vec<OwnedFd>>;
 
 /// The streams of this home's restartable jobs.
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Restartables {
     }
 
     /// Replaces a job's streams. The result is alive for as long as they are kept.
-    pub(crate) fn keep(&self, job: u32, uid: u32, streams: [OwnedFd; 3]) -> Weak<[OwnedFd; 3]> {
+    pub(crate) fn keep(&self, job: u32, uid: u32, streams: Vec<OwnedFd>) -> Weak<Vec<OwnedFd>> {
         let streams = Arc::new(streams);
         let kept = Arc::downgrade(&streams);
         let before = self.kept.lock().insert(job, (uid, streams));
@@ -102,7 +102,7 @@ mod tests {
             assert!(all.admits(1000));
             let (socket, peer) = lingering(&listener);
             peers.push(peer);
-            all.keep(7, 1000, [socket, null(), null()]);
+            all.keep(7, 1000, vec![socket, null(), null()]);
             all.drop_job(7);
         }
         let is_refused = !all.admits(1000);

@@ -1,6 +1,6 @@
 //! Brings the terminal of a job to rest, so that it can move with the job's home.
 
-use super::{SessionOutput, Sessions};
+use super::{Session, SessionOutput, Sessions};
 use crate::host::tasks;
 use crate::job::stdio::fd_store;
 use crate::job::Jobs;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The kernel has no event for an output queue that has become empty.
-const OUTPUT_PAUSE: Duration = Duration::from_millis(1);
+pub(super) const OUTPUT_PAUSE: Duration = Duration::from_millis(1);
 
 /// Holds a session's input back. While it is paused, each chunk has either been written and
 /// acknowledged, or has not been touched, so the client knows what it has to send again.
@@ -69,11 +69,25 @@ impl Drop for Writing<'_> {
     }
 }
 
+impl Session {
+    /// The length of the output that is on its way to the client, or `None` until all has been read
+    /// from the terminal.
+    pub(super) fn unsent_len(&self) -> Option<usize> {
+        // Output is read and logged under this lock.
+        let unsent = self.unsent();
+        let mut fds = [PollFd::new(self.terminal.as_ref()?.as_fd(), PollFlags::POLLIN)];
+        poll(&mut fds, PollTimeout::ZERO).ok()?;
+        (!fds[0].revents()?.contains(PollFlags::POLLIN)).then_some(unsent.len())
+    }
+}
+
 impl Sessions {
     /// The master of a job's terminal on this node.
     pub(crate) fn terminal_of(&self, job: u32) -> Option<std::io::Result<OwnedFd>> {
         let left = self.left().get(&job).map(OwnedFd::try_clone);
-        left.or_else(|| self.of_job(job)?.terminal.as_ref().map(OwnedFd::try_clone))
+        left.or_else(|| {
+            self.of_job(job)?.terminal.as_ref().map(|it| it.as_fd().try_clone_to_owned())
+        })
     }
 
     /// The jobs whose terminal is here without a session.
@@ -96,22 +110,17 @@ impl Sessions {
 
     /// Waits until all output of a job's terminal is in the log, and returns whether it is.
     pub(crate) fn wait_output_read(&self, job: u32, time: Duration) -> bool {
-        let is_read = || {
-            let session = self.of_job(job)?;
-            // Output is read and logged under this lock.
-            let _unsent = session.unsent();
-            let mut fds = [PollFd::new(session.terminal.as_ref()?.as_fd(), PollFlags::POLLIN)];
-            poll(&mut fds, PollTimeout::ZERO).ok()?;
-            Some(!fds[0].revents()?.contains(PollFlags::POLLIN))
-        };
         let end = Instant::now() + time;
-        while is_read() != Some(true) {
+        loop {
+            // The session may be replaced meanwhile.
+            if self.of_job(job).is_some_and(|it| it.unsent_len().is_some()) {
+                return true;
+            }
             if Instant::now() > end {
                 return false;
             }
             std::thread::sleep(OUTPUT_PAUSE);
         }
-        true
     }
 
     /// Closes the terminal of a job that does not run on this node, and sends its client `last`.
