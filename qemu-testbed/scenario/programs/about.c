@@ -4,7 +4,10 @@
 // that nobody has by chance, then executes CMD.
 // about tell FILE: writes all that a program can ask about itself into FILE, at its start and at
 // each SIGUSR2: a line "N name value" for each thing, and "N end". Ends at SIGTERM.
+// about around COUNT: writes the same to stdout, together with what it can see of its surroundings.
+// It does that COUNT times, and waits for SIGURG in between.
 #define _GNU_SOURCE
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <sched.h>
@@ -18,6 +21,8 @@
 #include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <sys/utsname.h>
+#include <termios.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -250,6 +255,103 @@ static void say_all(void)
 	number++;
 }
 
+static void say_descriptors(void)
+{
+	char name[32];
+	struct termios modes;
+	struct stat info;
+
+	for (int fd = 0; fd < 77; fd++) {
+		if (fstat(fd, &info))
+			continue;
+		snprintf(name, sizeof(name), "fd.%d.type", fd);
+		say(name, info.st_mode & S_IFMT);
+		snprintf(name, sizeof(name), "fd.%d.flags", fd);
+		say(name, fcntl(fd, F_GETFL) & (O_ACCMODE | O_APPEND | O_NONBLOCK));
+		if (tcgetattr(fd, &modes))
+			continue;
+		fprintf(out, "%d fd.%d.terminal %x %x %x %x\n", number, fd, modes.c_iflag,
+			modes.c_oflag, modes.c_lflag, modes.c_cc[VERASE]);
+	}
+}
+
+static void say_relatives(void)
+{
+	int terminal = open("/dev/tty", O_RDONLY);
+
+	say("parent", getppid());
+	say("leads-group", getpgrp() == getpid());
+	say("leads-session", getsid(0) == getpid());
+	say("has-terminal", terminal >= 0);
+	say("in-foreground", terminal >= 0 && tcgetpgrp(terminal) == getpgrp());
+	if (terminal >= 0)
+		close(terminal);
+}
+
+static void say_namespaces(void)
+{
+	DIR *all = opendir("/proc/self/ns");
+	struct dirent *entry;
+	struct utsname names;
+	char path[300];
+
+	while (all && (entry = readdir(all))) {
+		snprintf(path, sizeof(path), "/proc/self/ns/%s", entry->d_name);
+		if (entry->d_name[0] != '.')
+			say_link(path);
+	}
+	if (all)
+		closedir(all);
+	uname(&names);
+	fprintf(out, "%d host %s\n%d kernel %s\n", number, names.nodename, number, names.release);
+}
+
+static void say_around(void)
+{
+	static const char *const places[] = { "/etc", "/home/user/.profile", "/tmp/about", "/usr",
+					      "/var/lib/dpkg" };
+	static char input[64];
+
+	if (!number && !isatty(0) && read(0, input, sizeof(input) - 1) < 0)
+		input[0] = 0;
+	fprintf(out, "%d input %.*s\n", number, (int)strcspn(input, "\n"), input);
+	for (char **entry = environ; *entry; entry++) {
+		const int len = strcspn(*entry, "=");
+		const char *value = *entry + len + !!(*entry)[len];
+
+		fprintf(out, "%d env.%.*s %.*s\n", number, len, *entry, (int)strcspn(value, "\n"),
+			value);
+	}
+	for (unsigned i = 0; i < sizeof(places) / sizeof(*places); i++)
+		fprintf(out, "%d path.%s %d\n", number, places[i],
+			access(places[i], W_OK) ? errno : 0);
+	say_descriptors();
+	say_relatives();
+	say_namespaces();
+	say("keyring", syscall(SYS_keyctl, 0 /* KEYCTL_GET_KEYRING_ID */, -3 /* session */, 0));
+	say_file("/proc/self/cgroup");
+	say_file("/proc/self/loginuid");
+	say_file("/proc/self/sessionid");
+	say_file("/proc/self/attr/current");
+	say_all();
+}
+
+static int around(int count)
+{
+	struct sigaction action = { .sa_handler = on_signal };
+	const struct timespec pause = { .tv_nsec = 100000000 };
+
+	out = stdout;
+	sigaction(SIGURG, &action, NULL);
+	while (number < count) {
+		if (number <= tell)
+			say_around();
+		else
+			nanosleep(&pause, NULL);
+	}
+	return 0;
+}
+
 static void burn(double seconds)
 {
 	struct timespec now;
@@ -268,9 +370,11 @@ int main(int argc, char **argv)
 
 	if (argc > 2 && !strcmp(argv[1], "odd")) {
 		be_odd();
-		execv(argv[2], argv + 2);
+		execvp(argv[2], argv + 2);
 		must(-1, argv[2]);
 	}
+	if (argc == 3 && !strcmp(argv[1], "around"))
+		return around(atoi(argv[2]));
 	if (argc != 3 || strcmp(argv[1], "tell") || !(out = fopen(argv[2], "a")))
 		return 2;
 	sigaction(SIGUSR2, &action, NULL);

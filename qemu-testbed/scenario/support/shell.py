@@ -40,13 +40,24 @@ class Shell:
         self.connect(f"run {options} -- {BASH}", DIR)
         self.expect("ready:")
 
+    @classmethod
+    def plain(cls, directory: Path) -> "Shell":
+        """A shell outside any job."""
+        shell = cls.__new__(cls)
+        shell.execute(BASH, directory)
+        shell.expect("ready:")
+        return shell
+
     def connect(self, words: str, directory: Path) -> None:
         """Runs clusterctl on a new terminal."""
+        self.execute(f"clusterctl {words}", directory)
+
+    def execute(self, command: str, directory: Path) -> None:
         self.client, self.fd = pty.fork()
         if self.client == 0:
             os.chdir(directory)
             termios.tcsetwinsize(0, (31, 97))
-            line = f"{AS_USER} clusterctl {words}".split()
+            line = f"{AS_USER} {command}".split()
             environment = {"TERM": "vt100", "PS1": "ready:", "HOME": str(DIR), "LANG": "C.UTF-8"}
             os.execvpe(line[0], line, {**os.environ, **environment})
         self.unread = b""

@@ -7,14 +7,19 @@ use std::collections::BTreeMap;
 
 use anyhow::{ensure, Context, Result};
 
+use crate::place;
 use crate::support::builds::FILL_HOME;
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
+use crate::support::packages::unpack;
 use crate::support::scenario::{long, quick, Scenario};
-use crate::support::scripts::play;
+use crate::support::scripts::{play, script};
 
 /// In the order in which they run.
 pub(crate) const ALL: &[Scenario] = &[
     quick("same-about-itself", about_itself),
+    long("same-as-plain", as_plain).packaged(),
+    long("same-streams", streams).packaged(),
+    long("same-job-control", |cluster| play(cluster, "plain/control.py")).packaged(),
     long("same-report", report::all_fields),
     long("same-self-view", |cluster| play(cluster, "same/self_view.py")),
     long("same-clock", restored::clock),
@@ -33,6 +38,22 @@ const OWN: [&str; 2] = ["Pid:", "NSpid:"];
 
 /// What a program said of itself at one look.
 type Look = BTreeMap<String, String>;
+
+/// A probe finds no difference between a job and the plain command that the reference lacks.
+fn as_plain(cluster: &mut Cluster) -> Result<()> {
+    let command = script(cluster, "plain/compare.py")?;
+    cluster.push(
+        1,
+        &place::repo().join("docs/reference/inheritance.md"),
+        "/var/tmp/plain/inheritance.md",
+    )?;
+    cluster.sh(1, &command).map(drop)
+}
+
+fn streams(cluster: &mut Cluster) -> Result<()> {
+    unpack(cluster, "cron")?;
+    play(cluster, "plain/streams.py")
+}
 
 /// An ordinary user's program with unusual values of all that it may set.
 fn about_itself(cluster: &mut Cluster) -> Result<()> {
