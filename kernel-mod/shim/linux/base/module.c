@@ -7,6 +7,7 @@
 #include <linux/utsname.h>
 
 #include "kpi.h"
+#include "../mm/internal.h"
 #include "../task/fence.h"
 #include "../task/landlock.h"
 #include "../task/task_work.h"
@@ -76,7 +77,7 @@ void kpi_fallbacks(u8 *out, size_t len)
 		IS_ENABLED(CONFIG_SECURITY_LANDLOCK) && !holon_sandbox_is_reported();
 
 	snprintf(out, len, "%s%s%s%s%s" HOLON_FALLBACK_GUARD_SCAN HOLON_FILE_FALLBACKS,
-		 HOLON_MIGRATES_ALL_FOLIOS ? "" : "small_pages ",
+		 holon_evicts_large_folios() ? "" : "small_pages ",
 		 HOLON_HAS_FILE_DEVICE_PAGES ? "" : "file_pages ",
 		 holon_task_work_is_emulated() ? "task_work " : "",
 		 HOLON_HAS_DO_EXIT ? "" : "thread_exit ", misses_sandboxes ? "landlock " : "");

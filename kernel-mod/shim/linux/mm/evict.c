@@ -59,8 +59,8 @@ static struct page *evict_get_thp_page(struct kpi_evict *batch, u64 addr)
 	struct page *page = NULL;
 	spinlock_t *ptl;
 
-	if (!pmd || !holon_vma_evictable(vma_lookup(batch->mm, addr)) ||
-	    holon_is_arg_page(batch->mm, addr))
+	if (!pmd || !holon_evicts_large_folios() ||
+	    !holon_vma_evictable(vma_lookup(batch->mm, addr)) || holon_is_arg_page(batch->mm, addr))
 		return NULL;
 	ptl = pmd_lock(batch->mm, pmd);
 	if (pmd_present(*pmd) && pmd_trans_huge(*pmd)) {
@@ -130,8 +130,10 @@ static bool evict_is_idle(const struct kpi_evict *batch, u64 addr)
 		holon_pte_unlock(ptl);
 		return idle;
 	}
+	if (!holon_evicts_large_folios())
+		return false;
 	ptl = pmd_lock(mm, pmd);
-	/* A locked huge page cannot be split, and Linux 6.18 leaks it in the attempt. */
+	/* A locked huge page cannot be split. */
 	if (pmd_present(*pmd) && pmd_trans_huge(*pmd) && !folio_test_locked(pmd_folio(*pmd)))
 		idle = !pmd_young(*pmd) && (batch->drain || evict_on_lru(pmd_page(*pmd)));
 	spin_unlock(ptl);
@@ -144,21 +146,6 @@ static bool evict_is_candidate(const struct kpi_evict *batch, u64 i, struct vm_a
 
 	return batch->tag[i] && vma->vm_start <= addr && addr < vma->vm_end &&
 	       evict_is_idle(batch, addr);
-}
-
-/*
- * Before Linux 7.2, migrate_vma_setup() mishandles a huge page that has changed since
- * evict_is_idle() saw it. 6.18 leaks it if it is locked. If it is mapped by PTEs, 7.0 takes its
- * reference only after dropping the page table lock, when the page may have been freed.
- *
- * The interval is kept short: a run stays within one PMD, so that no split of another huge page
- * precedes it, and the PMD is checked again last. It cannot be removed. A reference of ours would
- * make the split fail, and nothing else that is exported splits a page. The mmap write lock does
- * not exclude reclaim or compaction, and is unavailable while a fault waits for eviction.
- */
-static bool evict_may_share_run(u64 first, u64 addr)
-{
-	return HOLON_MIGRATES_ALL_FOLIOS || (first & PMD_MASK) == (addr & PMD_MASK);
 }
 
 /*
@@ -179,10 +166,9 @@ static u64 evict_unmap_run(struct kpi_evict *batch, u64 i)
 	if (!holon_vma_evictable(vma))
 		return i + 1;
 	while (end < batch->pages && evict_is_candidate(batch, end, vma) &&
-	       batch->addr[end] == batch->addr[i] + (end - i) * PAGE_SIZE &&
-	       evict_may_share_run(batch->addr[i], batch->addr[end]))
+	       batch->addr[end] == batch->addr[i] + (end - i) * PAGE_SIZE)
 		end++;
-	if (end == i || (!HOLON_MIGRATES_ALL_FOLIOS && !evict_is_idle(batch, batch->addr[i])))
+	if (end == i)
 		return i + 1;
 	args.vma = vma;
 	args.start = batch->addr[i];

@@ -3,6 +3,7 @@
 #include <linux/mm.h>
 #include <linux/mmap_lock.h>
 #include <linux/mmu_notifier.h>
+#include <linux/moduleparam.h>
 #include <linux/page_idle.h>
 #include <linux/pgtable.h>
 #include <linux/userfaultfd_k.h>
@@ -11,6 +12,38 @@
 
 /* VMAs that are special or shared, must stay resident, or can simply be discarded by reclaim. */
 #define UNEVICTABLE_VM_FLAGS (VM_SPECIAL | VM_SHARED | VM_LOCKED | VM_DROPPABLE)
+
+static bool small_pages_fallback;
+module_param(small_pages_fallback, bool, 0444);
+MODULE_PARM_DESC(small_pages_fallback, "Evict pages as on a kernel before 7.2 (for tests)");
+
+/* The kernel exports none of its THP settings, so the daemon copies the widest one from sysfs. */
+enum { THP_NEVER, THP_MADVISE, THP_ALWAYS };
+static unsigned int thp_mode = THP_ALWAYS;
+module_param(thp_mode, uint, 0644);
+MODULE_PARM_DESC(thp_mode, "Where faults allocate huge pages: 0 never, 1 if advised, 2 always "
+			   "(set by holond)");
+
+bool holon_evicts_large_folios(void)
+{
+	return HOLON_MIGRATES_ALL_FOLIOS && !small_pages_fallback;
+}
+
+/*
+ * Before Linux 7.2, migrate_vma_setup() must never meet a large folio. 6.18 leaks one that is
+ * locked, and 7.0 takes its reference only after dropping the page table lock, when the folio may
+ * have been freed. Checking each page first is not enough, because the mmap read lock lets the
+ * process discard a small page and fault a large one in. The lock does exclude a collapse, and a
+ * change of these flags.
+ */
+static bool scan_may_fault_large_folios(const struct vm_area_struct *vma)
+{
+	const unsigned int mode = READ_ONCE(thp_mode);
+
+	if (!IS_ENABLED(CONFIG_TRANSPARENT_HUGEPAGE) || (vma->vm_flags & VM_NOHUGEPAGE))
+		return false;
+	return mode == THP_MADVISE ? !!(vma->vm_flags & VM_HUGEPAGE) : mode != THP_NEVER;
+}
 
 /*
  * VM_MERGEABLE is excluded because of a race with ksmd, which maps a KSM page before it adds the
@@ -21,7 +54,8 @@ bool holon_vma_evictable(struct vm_area_struct *vma)
 {
 	return vma && vma_is_anonymous(vma) && !is_vm_hugetlb_page(vma) && !vma_is_dax(vma) &&
 	       !(vma->vm_flags & (UNEVICTABLE_VM_FLAGS | VM_MERGEABLE)) &&
-	       !userfaultfd_armed(vma) && !mm_has_notifiers(vma->vm_mm);
+	       !userfaultfd_armed(vma) && !mm_has_notifiers(vma->vm_mm) &&
+	       (holon_evicts_large_folios() || !scan_may_fault_large_folios(vma));
 }
 
 static bool range_overlaps_page(unsigned long start, unsigned long end, unsigned long addr)
@@ -93,7 +127,8 @@ static bool scan_folio_evictable(struct folio *folio)
 {
 	return folio_test_anon(folio) && !folio_test_ksm(folio) &&
 	       !folio_is_zone_device(folio) && !folio_maybe_mapped_shared(folio) &&
-	       !folio_maybe_dma_pinned(folio) && holon_may_become_device_page(folio);
+	       !folio_maybe_dma_pinned(folio) && holon_may_become_device_page(folio) &&
+	       (holon_evicts_large_folios() || !folio_test_large(folio));
 }
 
 struct page *holon_evictable_page(pte_t pte)
@@ -103,8 +138,6 @@ struct page *holon_evictable_page(pte_t pte)
 	if (!pte_present(pte) || pte_special(pte) || !pfn_valid(pte_pfn(pte)))
 		return NULL;
 	page = pte_page(pte);
-	if (!HOLON_MIGRATES_ALL_FOLIOS && folio_test_large(page_folio(page)))
-		return NULL;
 	return scan_folio_evictable(page_folio(page)) ? page : NULL;
 }
 

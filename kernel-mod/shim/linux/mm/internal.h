@@ -35,6 +35,8 @@ bool holon_pool_contains(unsigned long pfn);
 /* Clears the tag of a page that was never mapped, so that freeing it reports tag 0. */
 void holon_pool_clear_tag(struct page *page);
 
+/* If not, remote swap leaves large folios alone, and every VMA in which one could appear. */
+bool holon_evicts_large_folios(void);
 /* Whether remote swap may evict pages of this VMA. False for NULL. */
 bool holon_vma_evictable(struct vm_area_struct *vma);
 /* True for argv and environment pages, which are never evicted because ps reads them. */

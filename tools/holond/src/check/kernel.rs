@@ -2,12 +2,14 @@
 
 use super::host::Host;
 use super::report::Report;
+use crate::kernel::huge_pages::{self, Mode, FALLBACKS};
 use crate::kernel::module::{self, series};
 
-/// The oldest supported series.
-pub(super) const OLDEST: (u32, u32) = (6, 18);
-/// The series between the supported ones.
-const UNTESTED: [(u32, u32); 2] = [(6, 19), (7, 1)];
+/// The supported series. All after the last one are supported too.
+const SUPPORTED: [(u32, u32); 3] = [(6, 18), (7, 0), (7, 2)];
+pub(super) const OLDEST: (u32, u32) = SUPPORTED[0];
+/// The first series without the fallback [`huge_pages::FALLBACK`].
+const EVICTS_HUGE_PAGES: (u32, u32) = (7, 2);
 const OTHER_KERNEL: &str = "install and boot another kernel; on Debian 13, `apt install -t \
                             trixie-backports linux-image-amd64 linux-headers-amd64`";
 
@@ -16,7 +18,12 @@ pub(super) fn check(host: &Host, report: &mut Report) {
     if check_kernel(host, &release, report) {
         check_headers(host, &release, report);
         check_module(host, &release, report);
+        check_remote_swap(host, &release, report);
     }
+}
+
+fn is_supported(series: (u32, u32)) -> bool {
+    SUPPORTED.contains(&series) || SUPPORTED.iter().all(|it| *it < series)
 }
 
 /// Returns whether a module can be built for it, as far as is known.
@@ -48,7 +55,7 @@ fn check_kernel(host: &Host, release: &str, report: &mut Report) -> bool {
     {
         report.fail("kernel", "the module loads only if it is preemptible", module::PREEMPT);
     }
-    if series(release).is_some_and(|it| UNTESTED.contains(&it)) {
+    if series(release).is_some_and(|it| !is_supported(it)) {
         report.warn("kernel", "Holon has not been tested on this series", OTHER_KERNEL);
     }
     true
@@ -77,12 +84,12 @@ fn check_module(host: &Host, release: &str, report: &mut Report) {
         (true, false) => report.warn("module", "it is loaded, but not installed", &remedy),
         (true, true) => report.ok("module", "it is loaded"),
     }
-    match host.text("/proc/sys/holon/fallbacks").as_deref() {
+    match host.text(FALLBACKS).as_deref() {
         Some("") => report.ok("fallbacks", "this kernel needs none"),
         Some(names) => {
             let names = Vec::from_iter(names.split_whitespace()).join(", ");
-            let text = format!("this kernel makes Holon use slower methods: {names}");
-            report.warn("fallbacks", &text, "none is needed; a newer kernel may be faster");
+            let text = format!("on this kernel, some features are slower or limited: {names}");
+            report.warn("fallbacks", &text, "none is needed; a newer kernel has fewer of these");
         }
         None if host.is_module_loaded() || host.modinfo.is_none() => {}
         None => {
@@ -91,3 +98,30 @@ fn check_module(host: &Host, release: &str, report: &mut Report) {
         }
     }
 }
+
+/// Reports the memory that remote swap has to leave alone.
+fn check_remote_swap(host: &Host, release: &str, report: &mut Report) {
+    let has_fallback = match host.text(FALLBACKS) {
+        Some(names) => names.split_whitespace().any(|it| it == huge_pages::FALLBACK),
+        None => series(release) < Some(EVICTS_HUGE_PAGES),
+    };
+    let (major, minor) = EVICTS_HUGE_PAGES;
+    match Mode::of(&host.path(huge_pages::SETTINGS)) {
+        _ if !has_fallback => {}
+        Mode::Never => {}
+        Mode::Advised => report.ok("swap", "remote swap skips memory that asks for huge pages"),
+        Mode::Always => report.warn(
+            "swap",
+            "remote swap is off for most memory, because this kernel cannot safely evict from \
+             mappings that may get transparent huge pages",
+            &format!(
+                "boot with transparent_hugepage=madvise and set no size of huge page to \
+                 `always`, or use Linux {major}.{minor} or newer"
+            ),
+        ),
+    }
+}
+
+#[cfg(test)]
+#[path = "kernel_tests.rs"]
+mod tests;

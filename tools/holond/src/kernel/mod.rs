@@ -5,6 +5,7 @@ pub(crate) mod continuity;
 pub(crate) mod cpu;
 pub(crate) mod device;
 pub(crate) mod event;
+pub(crate) mod huge_pages;
 pub(crate) mod lease;
 mod load;
 pub(crate) mod memory;

@@ -14,6 +14,7 @@ pub(crate) mod scope;
 
 use crate::cluster::Cluster;
 use crate::job::Jobs;
+use crate::kernel::huge_pages;
 use crate::node::Node;
 use monitor::Memory;
 use std::sync::Arc;
@@ -31,6 +32,9 @@ impl Swap {
         let (node, cluster) = (jobs.node.clone(), jobs.cluster.clone());
         let swap = Arc::new(Self { node, cluster, jobs: jobs.clone(), memory: Memory::default() });
         requests::register(&swap);
+        if swap.node.device.is_some() {
+            huge_pages::follow();
+        }
         swap
     }
 }
