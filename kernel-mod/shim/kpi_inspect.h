@@ -62,6 +62,8 @@ void kpi_job_unregister(struct kpi_job *job);
 struct kpi_sandbox {
 	u64 files, network, scopes;
 };
+/* A bit for each word in which the LSM state of its credentials differs from the caller's. */
+u64 kpi_task_security_differences(struct task_struct *task);
 /* False if this kernel is known to lack one of these accesses. */
 bool kpi_sandbox_is_supported(const struct kpi_sandbox *denied);
 /* Own: records the sandbox that a restore has created, unless the kernel reports new sandboxes. */

@@ -6,9 +6,10 @@ use core::{
     num::NonZeroU32,
 };
 
-use holon_uapi::base as uapi;
+use holon_uapi::{base as uapi, security};
 use kapi::{
     clock,
+    task::Task,
     thread::CAP_SYS_ADMIN,
     uaccess::{self, UserSlice},
     Errno, Result,
@@ -46,7 +47,15 @@ pub(crate) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::JOB_FENCE, "job_fence", ADMIN, fence::set),
     Ioctl::new(uapi::EVICT, "evict", ADMIN, evict),
     Ioctl::new(uapi::SET_ADDRESS, "set_address", ADMIN, set_address),
+    Ioctl::new(security::COMPARE, "security_compare", ADMIN, compare_security),
 ];
+
+fn compare_security(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let mut call: security::Comparison = read_arg(arg)?;
+    must_be_zero(&[call.reserved])?;
+    call.words = Task::find_here(call.pid)?.security_differences();
+    uaccess::write(arg, &call).map(|()| 0)
+}
 
 fn slot_of(number: u32) -> Result<Slot> {
     u8::try_from(number).ok().and_then(Slot::new).ok_or(Errno::EINVAL)

@@ -19,6 +19,7 @@ pub mod proc;
 pub mod relocate;
 pub mod restore;
 pub mod save;
+pub mod security;
 
 #[cfg(test)]
 mod tests {
@@ -40,6 +41,7 @@ mod tests {
             include_str!("relocate.rs"),
             include_str!("save.rs"),
             include_str!("restore.rs"),
+            include_str!("security.rs"),
         ];
         let lines = files.into_iter().flat_map(str::lines).map(str::trim);
         let lines = lines.filter(|line| !line.starts_with("//"));

@@ -5,7 +5,7 @@ use core::{marker::PhantomData, ptr::NonNull};
 use crate::{
     errno::{Errno, Result},
     raw,
-    task::current::CurrentTask,
+    task::{current::CurrentTask, Task},
 };
 
 /// Credentials, with the IDs of the initial user namespace.
@@ -30,6 +30,15 @@ pub struct NewCreds {
 pub fn is_sandbox_supported(files: u64, network: u64, scopes: u64) -> bool {
     // SAFETY: an initialized structure, which is only read.
     unsafe { raw::kpi_sandbox_is_supported(&raw::kpi_sandbox { files, network, scopes }) }
+}
+
+impl Task {
+    /// A bit for each word in which the state that security modules keep in its credentials differs
+    /// from the calling thread's.
+    pub fn security_differences(&self) -> u64 {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_security_differences(self.as_raw()) }
+    }
 }
 
 impl CurrentTask {

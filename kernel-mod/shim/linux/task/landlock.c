@@ -57,6 +57,20 @@ bool holon_is_confined(const struct cred *task, const struct cred *plain, const 
 	return !a != !b || domain;
 }
 
+u64 kpi_task_security_differences(struct task_struct *task)
+{
+	const struct cred *other = get_task_cred(task);
+	const unsigned long *a = other->security, *b = current_cred()->security;
+	const size_t n = a && b ? min(ksize(a), ksize(b)) / sizeof(*a) : 0;
+	u64 words = 0;
+
+	for (size_t i = 0; i < n && i < BITS_PER_TYPE(words); i++)
+		if (READ_ONCE_NOCHECK(a[i]) != READ_ONCE_NOCHECK(b[i]))
+			words |= BIT_ULL(i);
+	put_cred(other);
+	return words;
+}
+
 static struct sandbox *sandbox_find(struct task_struct *task)
 {
 	struct sandbox *it;

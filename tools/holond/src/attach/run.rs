@@ -5,6 +5,7 @@ use super::requests::{ExecInJob, StartJob};
 use super::{input, stand_in};
 use crate::cluster::record::JobRecord;
 use crate::host::caller::{permission, stray, Caller, Credentials, OF_A_JOB};
+use crate::host::confinement;
 use crate::host::users::{account, Account};
 use crate::job::lifecycle::start::{self, Started};
 use crate::job::lifecycle::{exec, login, other_user};
@@ -32,16 +33,32 @@ pub(crate) fn credentials_of(
     stand_in::refuse(jobs, caller, what).map_err(|it| it.with_code(Code::RunFailed))?;
     caller.at_home(&jobs.inits.pids(), socket, OF_A_JOB).map_err(stray)?;
     let unknown = |e: anyhow::Error| ApiError::new(Code::RunFailed, what, format!("{e:#}"));
+    let confinement = confinement_of(jobs, connection, caller).map_err(unknown)?;
+    // This also checks that the PID has not been reused.
     let credentials = caller.credentials(socket).map_err(unknown)?;
     // It may have moved away in the meantime.
     stand_in::refuse_now(jobs, caller, what).map_err(|it| it.with_code(Code::RunFailed))?;
-    if credentials.is_filtered {
-        let why = "the caller has a seccomp filter, which the job would escape";
+    if let Some(it) = confinement.or(credentials.is_filtered.then(|| "a seccomp filter".into())) {
+        let why = format!("the caller has {it}, which the job would escape");
         return Err(
             ApiError::new(Code::RunFailed, what, why).fix("run clusterctl outside the sandbox")
         );
     }
     Ok(credentials)
+}
+
+/// Names what a security module confines the caller with.
+fn confinement_of(
+    jobs: &Jobs,
+    connection: &Connection,
+    caller: Caller,
+) -> anyhow::Result<Option<String>> {
+    if let Some(device) = &jobs.node.device {
+        if device.is_sandboxed(caller.pid)? {
+            return Ok(Some("a Landlock sandbox".into()));
+        }
+    }
+    confinement::of_caller(caller.pid, connection.socket())
 }
 
 /// The account under which a caller's job runs. The daemon starts the job as root, so this must

@@ -5,6 +5,7 @@ pub(crate) mod attributes;
 pub(crate) mod caller;
 pub(crate) mod cgroup;
 pub(crate) mod clock;
+pub(crate) mod confinement;
 pub(crate) mod cpu;
 pub(crate) mod event_log;
 pub(crate) mod event_totals;

@@ -19,6 +19,34 @@ pub(crate) fn fork_single_threaded() -> nix::Result<ForkResult> {
     unsafe { nix::unistd::fork() }
 }
 
+/// Puts the calling thread into a Landlock sandbox, in which it cannot create block devices.
+pub(crate) fn enter_landlock_sandbox() -> nix::Result<()> {
+    const MAKE_BLOCK: u64 = 1 << 11;
+    let handled = MAKE_BLOCK;
+    let (attributes, len) = (&raw const handled, size_of_val(&handled));
+    // SAFETY: the kernel only reads that many bytes, which are the first field of its structure.
+    let fd = unsafe { libc::syscall(libc::SYS_landlock_create_ruleset, attributes, len, 0) };
+    let fd = RawFd::try_from(Errno::result(fd)?).map_err(|_| Errno::EBADF)?;
+    // SAFETY: the descriptor is new, and nothing else owns it.
+    let ruleset = unsafe { OwnedFd::from_raw_fd(fd) };
+    // SAFETY: the call takes no pointer.
+    let result = unsafe { libc::syscall(libc::SYS_landlock_restrict_self, ruleset.as_raw_fd(), 0) };
+    Errno::result(result).map(drop)
+}
+
+/// The security label that the peer of a socket had when it connected.
+pub(crate) fn peer_label(socket: BorrowedFd<'_>) -> nix::Result<Vec<u8>> {
+    let mut len: libc::socklen_t = 4096;
+    let mut label = vec![0_u8; len as usize];
+    let (fd, out) = (socket.as_raw_fd(), label.as_mut_ptr().cast());
+    // SAFETY: the kernel writes at most `len` bytes, for which the buffer has room.
+    let result =
+        unsafe { libc::getsockopt(fd, libc::SOL_SOCKET, libc::SO_PEERSEC, out, &raw mut len) };
+    Errno::result(result)?;
+    label.truncate(len as usize);
+    Ok(label)
+}
+
 /// Whether an NTP client has told the kernel that the time of day is right.
 pub(crate) fn is_clock_synchronized() -> bool {
     // SAFETY: the structure consists of integers, and with `modes` zero the call only fills it in.

@@ -4,13 +4,14 @@
 //! Packages may differ in their versions, as they do during a rolling upgrade. To the job, that is
 //! like an upgrade while it runs. Software that no package manages must be the same.
 //! A lender needs the same versions too, because the job's cluster has not chosen its upgrades.
+//! The new home must also confine the programs that the old one does.
 
 use super::blocked::{refusal, Blocked, Cause};
 use super::digest::path_of;
 use super::digest::FileDigest;
 use super::JobFiles;
-use crate::host::{mounts, text};
-use crate::rpc::request;
+use crate::host::{confinement, mounts, text};
+use crate::rpc::{request, CallError};
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::arg::Arg;
 use parking_lot::Mutex;
@@ -59,6 +60,7 @@ enum Content {
 
 /// Checks the node in slot `to`.
 pub(crate) fn check(it: &JobFiles, to: u32) -> Result<(), Blocked> {
+    check_policy(it, to)?;
     // Moves to one node share a check, and do not wait for that of another.
     let of_node = it.software.0.lock().entry(to).or_default().clone();
     let mut checked = of_node.lock();
@@ -75,6 +77,26 @@ pub(crate) fn check(it: &JobFiles, to: u32) -> Result<(), Blocked> {
     }
     *checked = Some(Instant::now());
     Ok(())
+}
+
+/// A job could otherwise execute a program there without the profile that it has here.
+fn check_policy(it: &JobFiles, to: u32) -> Result<(), Blocked> {
+    const TIME: Duration = Duration::from_secs(30);
+    let (ours, name) = (confinement::policy(Path::new("/")), it.node.config.name(to));
+    if ours.is_empty() {
+        return Ok(());
+    }
+    let theirs = match it.cluster.call(to, &ListPolicy {}, TIME) {
+        // Release 0.3.0 does not know the request, and an upgrade needs drains.
+        Err(CallError::Refused(_)) => return Ok(()),
+        theirs => {
+            theirs.map_err(|error| Blocked::new(Cause::Target, format!("{name}: {error}")))?
+        }
+    };
+    ours.difference(&theirs).next().map_or(Ok(()), |missing| {
+        let why = format!("{name} lacks {missing}, which confines programs on the job's home");
+        Err(Blocked::new(Cause::Target, why).fix(format!("load the same policy on {name}")))
+    })
 }
 
 /// The packages that a job of this node may be using.
@@ -210,10 +232,16 @@ request!(CompareListing => Vec<Arg>);
 pub(super) struct CompareContents(pub(super) Vec<FileDigest>);
 request!(CompareContents => ());
 
+/// Asks for the receiver's [`confinement::policy`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ListPolicy {}
+request!(ListPolicy => BTreeSet<String>);
+
 /// Registers the request handlers of this module.
 pub(crate) fn register(handle: &Arc<JobFiles>) {
     let handlers = &handle.cluster.handlers;
     handlers.add(handle, |_, ComparePackages(names), _| has_packages(&names).map_err(refusal));
+    handlers.add(handle, |_, ListPolicy {}, _| Ok(confinement::policy(Path::new("/"))));
     handlers.add(handle, |_, CompareListing(all), _| compare(all).map_err(refusal));
     handlers.add(handle, |it, CompareContents(files), _| {
         it.digests.compare(Path::new("/"), &files).map_err(refusal)

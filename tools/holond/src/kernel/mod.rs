@@ -6,6 +6,7 @@ pub(crate) mod cpu;
 pub(crate) mod device;
 pub(crate) mod event;
 pub(crate) mod huge_pages;
+mod landlock;
 pub(crate) mod lease;
 mod load;
 pub(crate) mod memory;
