@@ -164,6 +164,8 @@ pub(crate) enum Reason {
     Special,
     #[error("left out: it could not be read")]
     Unreadable,
+    #[error("left out: it is encrypted, which its copy would not be")]
+    Encrypted,
     #[error("protected: the job's changes to it were not brought back")]
     Protected,
     #[error("stays in the workspace, like all results that match .holonignore")]

@@ -18,6 +18,8 @@ use crate::times;
 /// Lists what a client sends, and notes what it cannot.
 pub(crate) fn sources(root: &Path, report: &mut Report) -> Result<Vec<Entry>> {
     let ignore = Ignore::load(root)?;
+    // The user has asked for this directory to be sent, but may not think of those inside it.
+    let sends_encrypted = is_encrypted(&root.join("."));
     walk(root, &mut |entry| {
         let is_directory = entry.kind == Kind::Directory;
         if names::is_reserved(names::split(&entry.path).1)
@@ -27,11 +29,21 @@ pub(crate) fn sources(root: &Path, report: &mut Report) -> Result<Vec<Entry>> {
         }
         let is_closed = is_directory && !can_list(root, entry);
         let refusal = entry.refusal_by_server().or(is_closed.then_some(Reason::Unreadable));
+        let is_withheld = !sends_encrypted && is_encrypted(&root.join(as_path(&entry.path)));
+        let refusal = refusal.or(is_withheld.then_some(Reason::Encrypted));
         if let Some(reason) = refusal {
             report.note(&entry.path, reason);
         }
         Ok(refusal.is_none())
     })
+}
+
+/// Whether fscrypt encrypts an entry.
+fn is_encrypted(path: &Path) -> bool {
+    use rustix::fs::{statx, AtFlags, StatxAttributes, StatxFlags, CWD};
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
+    statx(CWD, path, flags, StatxFlags::empty())
+        .is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::ENCRYPTED))
 }
 
 /// Returns the last components of the client's own links to the outside, in lower case.
@@ -111,4 +123,22 @@ fn describe(prefix: &[u8], child: &DirEntry) -> io::Result<Entry> {
     let path = [prefix, child.file_name().as_bytes()].concat();
     let (mode, stamp) = (meta.mode() & 0o7777, Stamp::of(&meta));
     Ok(Entry { path, kind, mode, size, mtime, stamp, inode: meta.ino() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encrypted_entries_are_sent_only_from_an_encrypted_directory() {
+        holon_simkit::needs_root!();
+        holon_simkit::encryption::with_encryption(|top| {
+            let sent = |name| {
+                let all = sources(&top.join(name), &mut Report::default()).expect("listed");
+                Vec::from_iter(all.into_iter().map(|it| it.path))
+            };
+            assert_eq!(sent("mixed"), [b"file"]);
+            assert_eq!(sent("mixed/secret"), [b"file"]);
+        });
+    }
 }

@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod agenda;
+pub mod encryption;
 pub mod mutate;
 mod net;
 pub mod privileges;

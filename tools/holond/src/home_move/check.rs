@@ -8,7 +8,7 @@ use crate::cluster::record::JobRecord;
 use crate::job::checks;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
-use crate::job_files::{disk_node, kernel_state, libraries, software};
+use crate::job_files::{carry, disk_node, kernel_state, libraries, software};
 use crate::transfer::check::{add_plan, of_job, of_processes};
 use crate::transfer::{ports, terminal};
 
@@ -30,6 +30,7 @@ pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked>
     of_cpu(it, &candidate.record, how)?;
     if candidate.record.copies_files() && !how.is_checked {
         kernel_state::transfer::check(&candidate)?;
+        carry::check_encryption(&it.files, &candidate)?;
     }
     add_plan(&it.transfers, &mut candidate)?;
     candidate.remote_sockets = ports::used_elsewhere(&it.transfers, job);

@@ -7,6 +7,7 @@ pub(crate) mod cgroup;
 pub(crate) mod clock;
 pub(crate) mod confinement;
 pub(crate) mod cpu;
+pub(crate) mod encryption;
 pub(crate) mod event_log;
 pub(crate) mod event_totals;
 pub(crate) mod interfaces;

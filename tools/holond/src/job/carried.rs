@@ -6,6 +6,7 @@ use super::Jobs;
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
+use crate::host::encryption::{is_encrypted, Encrypted};
 use crate::host::restrictions::{protection, Restrictions};
 use crate::host::users::Account;
 use crate::host::{mounts, rights};
@@ -193,8 +194,13 @@ pub(crate) fn choose(
             let is_home = resolve(Path::new(&account.home)).is_ok_and(|it| it.starts_with(&cwd));
             let fix = "start the job in a directory of its own, or choose one with --cwd";
             let len = || measure(account, &cwd).map_err(|error| refuse(&cwd, error).fix(fix));
-            if is_home || len()? > IMPLICIT_LEN_MAX {
-                let what = if is_home { "a whole home directory" } else { "more than 1 GiB" };
+            let is_secret = rights::as_user(account, || Ok(is_encrypted(&cwd))).unwrap_or(true);
+            if is_secret || is_home || len()? > IMPLICIT_LEN_MAX {
+                let what = match is_home {
+                    _ if is_secret => "encrypted, unlike its copies",
+                    true => "a whole home directory",
+                    false => "more than 1 GiB",
+                };
                 return Err(cant(format!("it would carry {}, which is {what}", cwd.display()))
                     .fix(format!("{fix}; to carry it anyway, add `--carry {}`", cwd.display())));
             }
@@ -257,6 +263,7 @@ fn measure(account: &Account, top: &Path) -> Result<u64> {
     };
     rights::as_user(account, || {
         check_flags(top)?;
+        let takes_encrypted = is_encrypted(top);
         let (mut pending, mut count, mut len) = (vec![top.to_owned()], 0, 0);
         while let Some(directory) = pending.pop() {
             let entries = fs::read_dir(&directory);
@@ -266,6 +273,9 @@ fn measure(account: &Account, top: &Path) -> Result<u64> {
                 (count, len) = (count + 1, len + data.blocks() * 512);
                 anyhow::ensure!(count < ENTRIES_MAX, "it has more than {ENTRIES_MAX} files");
                 check_flags(&path)?;
+                if !takes_encrypted && is_encrypted(&path) {
+                    bail!(Encrypted::new(path.display()));
+                }
                 if data.is_dir() {
                     pending.push(path);
                 } else if data.is_file() {
@@ -278,4 +288,36 @@ fn measure(account: &Account, top: &Path) -> Result<u64> {
         }
         Ok(len)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holon_simkit::encryption::with_encryption;
+
+    #[test]
+    fn an_encrypted_directory_is_carried_only_if_it_is_named() {
+        holon_simkit::needs_root!();
+        let jobs = crate::daemon::tests::daemon().jobs.clone();
+        let root = crate::host::users::account("root").expect("everywhere");
+        with_encryption(|top| {
+            let count = |cwd: &str, carry: &[&str]| {
+                let carry = carry.iter().map(|it| top.join(it).as_os_str().into()).collect();
+                let cwd = top.join(cwd).as_os_str().into();
+                let mut spec = RunSpec { portable: true, cwd, carry, ..RunSpec::default() };
+                choose(&jobs, &mut spec, &root).map(|all| all.len()).map_err(|it| it.why)
+            };
+            assert_eq!(count("plain", &[]), Ok(1));
+            assert_eq!(count("mixed/secret", &["mixed/secret"]), Ok(1));
+            assert_eq!(count("plain", &["mixed/secret"]), Ok(2));
+            for (cwd, carry) in [
+                ("mixed/secret", &[][..]),
+                ("mixed/secret", &["plain"]),
+                ("mixed", &[]),
+                ("plain", &["mixed"]),
+            ] {
+                assert!(count(cwd, carry).is_err_and(|why| why.contains("is encrypted")), "{cwd}");
+            }
+        });
+    }
 }

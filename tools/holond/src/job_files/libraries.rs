@@ -15,7 +15,7 @@ use super::blocked::{refusal, Blocked, Cause};
 use super::candidate::Candidate;
 use super::digest::FileDigest;
 use super::links::{is_deleted, Link};
-use super::JobFiles;
+use super::{encrypted, JobFiles};
 use crate::cluster::record::JobRecord;
 use crate::init::portable::{below, SYSTEM};
 use crate::rpc::request;
@@ -82,6 +82,8 @@ fn find(job: &Candidate, is_known: impl FnMut(&Link) -> bool) -> Result<Vec<Foun
         return Err(Blocked::new(Cause::Job, why).fix("move the job when it has closed that"));
     }
     all.retain(|it| it.data.is_file());
+    all.iter().try_for_each(|it| encrypted::check(job, &it.path, &it.pinned))?;
+    encrypted::check_deleted(job)?;
     Ok(all)
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod carry;
 pub(crate) mod copy;
 pub(crate) mod digest;
 pub(crate) mod disk_node;
+mod encrypted;
 pub(crate) mod etc;
 pub(crate) mod kernel_state;
 pub(crate) mod libraries;

@@ -23,6 +23,7 @@ mod write_back_tests;
 
 pub(crate) use replaced::{kept_lock, kept_store};
 pub(crate) use results::{hand_over_results, kept_results, tick};
+pub(crate) use survey::check_encryption;
 
 use super::copy::walk::Tree;
 use crate::host::users::Account;

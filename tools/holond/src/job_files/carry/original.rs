@@ -7,6 +7,7 @@ use super::merge::{Merged, Sides, HAS_CHANGED};
 use super::update::{Present, Update};
 use super::{replaced, untrusted};
 use crate::cluster::record::JobRecord;
+use crate::host::encryption::Encrypted;
 use crate::host::rights;
 use crate::job::carried::Place;
 use crate::job::lent::{printable, reach};
@@ -78,11 +79,17 @@ pub(super) fn tree(record: &JobRecord, index: usize) -> Result<Tree> {
 fn scan(scanner: &mut Scanner<Chunks>, tree: &Tree, scan: Scan<'_>) -> Result<Listing> {
     match scanner.follow(tree, scan, &mut Chunks::update) {
         Err(error) if error.downcast_ref() == Some(&Errno::EACCES) => {}
+        // As a stub it is never replaced, so it cannot reach the unencrypted store.
+        Err(error) if error.is::<Encrypted>() => {}
         listing => return listing,
     }
     let is_denied = |path: &Path| {
         let test = || {
-            let data = tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?.metadata()?;
+            let pinned = tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
+            if tree.withholds(&pinned) {
+                return Ok(true);
+            }
+            let data = pinned.metadata()?;
             let path = if data.is_dir() { path.join(".") } else { path.into() };
             Ok((data.is_dir() || data.is_file())
                 && tree.open_to_read(&path).err() == Some(Errno::EACCES))
@@ -216,7 +223,7 @@ impl Original {
         let is_sealed = |(path, item): &(&PathBuf, &Item)| {
             let then = self.baseline.entries.get(*path).filter(|_| item.is_stub())?.details?;
             let file = self.tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW).ok()?;
-            let now = file.metadata().ok()?;
+            let now = file.metadata().ok().filter(|_| !self.tree.withholds(&file))?;
             Some(
                 (now.mode() & 0o7777, (now.mtime(), now.mtime_nsec()))
                     == (then.mode, then.modified),
@@ -363,4 +370,21 @@ fn remove_all(paths: impl IntoIterator<Item = Option<PathBuf>>) -> Result<()> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         removed => removed.with_context(|| format!("cannot remove {}", path.display())),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_encrypted_entry_in_an_unencrypted_original_is_never_replaced() {
+        holon_simkit::needs_root!();
+        holon_simkit::encryption::with_encryption(|top| {
+            let tree = Tree::new(fs::File::open(top.join("mixed")).expect("there"), top, None);
+            let listing = scan(&mut Scanner::default(), &tree, SHARED).expect("scanned");
+            let stubs = listing.iter().map(|(path, item)| (path.as_path(), item.is_stub()));
+            let expected = [("", false), ("file", false), ("secret", true)];
+            assert!(stubs.eq(expected.map(|(name, is_stub)| (Path::new(name), is_stub))));
+        });
+    }
 }

@@ -5,7 +5,7 @@ use crate::host::restrictions::Restrictions;
 use crate::host::rights;
 use crate::init::portable::below;
 use crate::job::carried::Place;
-use crate::job_files::blocked::Blocked;
+use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::copy::scan::{Inode, Scan};
 use crate::job_files::copy::walk::Tree;
@@ -48,6 +48,16 @@ pub(super) fn tree(it: &JobFiles, job: &Candidate, carried: &Carried) -> Result<
         anyhow::Ok(Tree::new(rights::as_user(user, open)?, path, Some(user)))
     };
     open().with_context(|| format!("cannot open {}", path.display()))
+}
+
+/// Finds the encrypted entries that have appeared in a portable job's originals since its start.
+pub(crate) fn check_encryption(it: &JobFiles, job: &Candidate) -> Result<(), Blocked> {
+    let mut whole = job.record.carried.iter().filter(|it| it.copy_on.is_none() && !it.is_partial);
+    let check = |carried| {
+        let tree = tree(it, job, carried)?;
+        rights::as_user(&job.record.account, || tree.check_encryption())
+    };
+    whole.try_for_each(check).map_err(|error| Blocked::new(Cause::Job, error))
 }
 
 /// One pass over the directories of a job.

@@ -10,6 +10,7 @@ use super::listing::{check_repeated, Form, Item, Listing};
 use super::walk::{is_change, Entry, Tree};
 use super::written::{Earlier, Follower, Outlook};
 use super::{stub, Attributes, Kind};
+use crate::host::encryption::Encrypted;
 use crate::host::rights;
 use anyhow::{Context, Result};
 use holon_checkpoint_file::is_checkpoint;
@@ -260,6 +261,9 @@ fn item<C>(
     file: Option<File>,
     read: &mut dyn FnMut(&File) -> Result<C>,
 ) -> Result<Option<Item<C>>> {
+    if file.as_ref().is_some_and(|it| tree.withholds(it)) {
+        return Err(Encrypted::new(tree.shown(entry)).into());
+    }
     let form = match (&entry.kind, &file) {
         (Kind::File, Some(file)) if !(scan.omits_checkpoints && is_checkpoint(file)) => {
             Form::File(read(file).with_context(|| tree.shown(entry))?)
@@ -303,6 +307,23 @@ mod tests {
         assert!(listing.keys().eq(["", "a", "directory", "replaced"].map(Path::new)));
         assert_eq!(listing[Path::new("replaced")].form, Form::File("new".into()));
         Ok(())
+    }
+
+    #[test]
+    fn encrypted_files_are_read_only_below_an_encrypted_top() {
+        holon_simkit::needs_root!();
+        holon_simkit::encryption::with_encryption(|top| {
+            let is_read = |name: &str| {
+                let tree = Tree::new(File::open(top.join(name)).expect("there"), top, None);
+                let listing = Scanner::default().scan(&tree, Scan::ORIGINAL, &mut |_| Ok(()));
+                assert_eq!(tree.check_encryption().is_ok(), listing.is_ok(), "{name}");
+                listing.inspect_err(|it| assert!(it.is::<Encrypted>(), "{it:#}")).is_ok()
+            };
+            assert_eq!(["plain", "mixed/secret", "mixed"].map(is_read), [true, true, false]);
+            // A file stays encrypted when it is moved to another directory.
+            std::fs::rename(top.join("mixed/secret/file"), top.join("plain/moved")).expect("moved");
+            assert!(!is_read("plain"));
+        });
     }
 
     #[test]

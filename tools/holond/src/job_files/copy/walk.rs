@@ -2,6 +2,7 @@
 //! links, so no path is resolved without the kernel's check that it stays inside the tree.
 
 use super::{Attributes, Kind};
+use crate::host::encryption::{is_encrypted_at, is_file_encrypted, Encrypted};
 use crate::host::users::Account;
 use crate::init::portable::{below, Store};
 use crate::job::carried::ENTRIES_MAX;
@@ -13,6 +14,7 @@ use nix::fcntl::{openat2, readlinkat, AtFlags, OFlag, OpenHow, ResolveFlag};
 use nix::sys::stat::{fstat, fstatat, FileStat};
 use std::ffi::OsStr;
 use std::fs::File;
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use xattr::FileExt;
@@ -97,6 +99,22 @@ impl Tree {
     /// The bytes that its entries take on the disk. Each hard link counts.
     pub(crate) fn space(&self) -> Result<u64> {
         Ok(self.entries(false)?.iter().map(|it| it.stat.st_blocks.cast_unsigned() * 512).sum())
+    }
+
+    /// Whether an open entry is encrypted although the top is not, so that it must not be copied.
+    pub(crate) fn withholds(&self, entry: &File) -> bool {
+        is_file_encrypted(entry) && !is_file_encrypted(&self.top)
+    }
+
+    /// Fails if a scan would meet an entry that it [`Self::withholds`].
+    pub(crate) fn check_encryption(&self) -> Result<()> {
+        if is_file_encrypted(&self.top) {
+            return Ok(());
+        }
+        let is_encrypted = |it: &Entry| is_encrypted_at(self.top.as_fd(), &it.path);
+        let all = self.entries_except(false, &is_encrypted)?;
+        let found = all.iter().find(|it| is_encrypted(it));
+        found.map_or(Ok(()), |entry| Err(Encrypted::new(self.shown(entry)).into()))
     }
 
     /// All entries, each after its directory. Unless the job `is_frozen`, some may be missing.

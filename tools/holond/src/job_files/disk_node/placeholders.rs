@@ -12,7 +12,7 @@ use crate::job_files::libraries::identity::Identity;
 use crate::job_files::libraries::survey::{self, Found, UsedFile};
 use crate::job_files::libraries::{is_software, store};
 use crate::job_files::links::is_deleted;
-use crate::job_files::JobFiles;
+use crate::job_files::{encrypted, JobFiles};
 use crate::rpc::request;
 use anyhow::{ensure, Context, Result};
 use holon_api::arg::Arg;
@@ -48,6 +48,11 @@ pub(super) fn list(it: &JobFiles, job: &Candidate) -> Result<(Vec<UsedFile>, Vec
     let mut all = survey::find(job, |_| true)?;
     // The module either reopens or refuses a device.
     all.retain(|it| it.data.is_file() || it.data.is_dir() || it.data.file_type().is_fifo());
+    if !job.record.is_displaced() {
+        let mut copied = all.iter().filter(|it| has_content(it));
+        copied.try_for_each(|it| encrypted::check(job, &it.path, &it.pinned))?;
+        encrypted::check_deleted(job)?;
+    }
     for replaced in all.iter_mut().filter(|it| is_deleted(&it.path)) {
         replaced.path = Identity::of(&replaced.data).copy_path(&replaced.path);
     }

@@ -6,6 +6,7 @@
 use super::selection::{can_be_copied, stored_len, Selection};
 use super::usage::Usage;
 use super::writers::written_by_others;
+use crate::host::encryption::{is_encrypted, Encrypted};
 use crate::host::restrictions::protection;
 use crate::host::{mounts, rights};
 use crate::init::carried::is_reserved;
@@ -190,6 +191,7 @@ impl Planner<'_> {
         if let Some(flag) = protection(path) {
             bail!("it is {flag}, which a copy would not be");
         }
+        ensure!(!is_encrypted(path), Encrypted::new("it"));
         ensure!(can_be_copied(path, &data), "it is a device, or the job's user cannot read it");
         let directory = directory_for(path, &data);
         let width = self.plan.selection.width(directory);

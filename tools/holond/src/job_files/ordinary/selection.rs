@@ -1,7 +1,9 @@
 //! A set of files and directory trees, with a limit on its size.
 //!
-//! The caller has the rights of the job's user. What that user cannot read is left out.
+//! The caller has the rights of the job's user. What that user cannot read is left out, and so is
+//! what is encrypted.
 
+use crate::host::encryption::is_encrypted;
 use crate::host::restrictions::protection;
 use crate::job::carried::ENTRIES_MAX as COPIED_MAX;
 use nix::fcntl::{AtFlags, AT_FDCWD};
@@ -181,6 +183,7 @@ pub(super) fn stored_len(data: &Metadata) -> u64 {
 
 pub(super) fn can_be_copied(path: &Path, data: &Metadata) -> bool {
     let access = match data.file_type() {
+        _ if is_encrypted(path) => return false,
         kind if kind.is_dir() => AccessFlags::R_OK | AccessFlags::X_OK,
         kind if kind.is_file() => AccessFlags::R_OK,
         kind => return !kind.is_block_device() && !kind.is_char_device(),

@@ -166,3 +166,30 @@ fn a_file_that_the_job_has_written_is_taken_wherever_it_is() {
     let plan = disk.plan(&Usage { written, ..disk.usage("home", &[], &[]) }, None).expect("ok");
     assert_eq!(disk.taken(&plan, &files), files[..2]);
 }
+
+#[test]
+fn encrypted_files_stay_behind() {
+    holon_simkit::needs_root!();
+    holon_simkit::encryption::with_encryption(|top| {
+        // The paths below are absolute, so this disk has only the home directory.
+        let (disk, mixed) = (Disk::with(&["home/file"]), top.join("mixed"));
+        let (secret, file) = (mixed.join("secret"), mixed.join("secret/file"));
+        std::os::unix::fs::symlink("../file", secret.join("link")).expect("made");
+        let usage = |working: &PathBuf, open: &[&PathBuf]| Usage {
+            working: vec![working.clone()],
+            open: open.iter().map(|it| (it.into(), false)).collect(),
+            named: [file.clone(), secret.clone(), secret.join("link")].into(),
+            written: vec![file.clone()],
+            searched: vec![secret.clone()],
+            ..Usage::default()
+        };
+        let plan = disk.plan(&usage(&mixed, &[]), None).expect("a plan");
+        assert!(plan.takes(&mixed.join("file")) && !plan.takes(&secret) && !plan.takes(&file));
+        let plan = disk.plan(&usage(&top.join("plain"), &[]), None).expect("a plan");
+        assert!(!plan.directories.contains(&secret) && !plan.takes(&file));
+        for usage in [usage(&secret, &[]), usage(&mixed, &[&file])] {
+            let error = disk.plan(&usage, None).expect_err("refused");
+            assert!(error.is::<crate::host::encryption::Encrypted>(), "{error:#}");
+        }
+    });
+}

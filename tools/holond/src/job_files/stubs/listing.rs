@@ -4,6 +4,7 @@
 use super::check_path;
 use super::search::{searched, with_ancestors};
 use crate::cluster::record::LOG_DIR;
+use crate::host::encryption::is_encrypted;
 use crate::host::rights;
 use crate::init::portable::{PRIVATE, SERVICES, SYSTEM};
 use crate::job::carried::{is_temporary, ENTRIES_MAX};
@@ -33,7 +34,7 @@ pub(super) struct Directory {
     pub(super) gid: u32,
     /// Whether the job's user may create entries in the original.
     pub(super) is_writable: bool,
-    /// `None` if the user cannot list it, or it is too large.
+    /// `None` if the user cannot list it, it is too large, or its names are encrypted.
     pub(super) entries: Option<Vec<(Arg, Entry)>>,
 }
 
@@ -86,7 +87,9 @@ impl Directory {
             gid: data.gid(),
             is_writable: may(AccessFlags::W_OK),
             // The logs of other jobs are many, and rarely wanted.
-            entries: (path != Path::new(LOG_DIR)).then(|| entries(path)).flatten(),
+            entries: (path != Path::new(LOG_DIR) && !is_encrypted(path))
+                .then(|| entries(path))
+                .flatten(),
         })
     }
 }
@@ -152,4 +155,18 @@ pub(super) fn check(all: &[Directory]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encrypted_names_are_not_listed() {
+        holon_simkit::needs_root!();
+        holon_simkit::encryption::with_encryption(|top| {
+            let is_listed = |name| Directory::read(&top.join(name)).map(|it| it.entries.is_some());
+            assert_eq!(["mixed", "mixed/secret"].map(is_listed), [Some(true), Some(false)]);
+        });
+    }
 }

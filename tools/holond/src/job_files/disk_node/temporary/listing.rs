@@ -4,6 +4,7 @@
 //! Each name is resolved from its open directory, so no symbolic link can lead it elsewhere.
 
 use super::restore::Parent;
+use crate::host::encryption::is_file_encrypted;
 use crate::host::mounts;
 use crate::host::users::Account;
 use crate::job_files::candidate::link_to;
@@ -89,6 +90,7 @@ impl Listing {
             let is_too_long = path.as_os_str().len() > PATH_LEN_MAX;
             let role = if above == Role::Kept || data.uid() == account.uid {
                 let why = is_too_long.then_some("its path is too long");
+                let why = why.or(is_file_encrypted(&file).then_some("it is encrypted"));
                 if let Some(why) = why.or(obstacle(above, &data, account)) {
                     listing.problem.get_or_insert_with(|| {
                         let path = path.to_string_lossy();
@@ -175,4 +177,20 @@ fn obstacle(directory: Role, data: &Metadata, account: &Account) -> Option<&'sta
     let is_own = data.uid() == *uid && (data.gid() == *gid || groups.contains(&data.gid()));
     let can_keep = *uid == 0 || is_own && data.mode() & access == access;
     (!can_keep).then_some("the job's user does not own it or cannot read it")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encrypted_files_are_not_archived() {
+        holon_simkit::needs_root!();
+        holon_simkit::encryption::with_encryption(|top| {
+            let root = crate::host::users::account("root").expect("everywhere");
+            let listing = Listing::of(&top.join("mixed"), &root).expect("listed");
+            assert!(listing.files.iter().map(|it| &it.0).eq([&top.join("mixed/file")]));
+            assert!(listing.problem.is_some_and(|it| it.ends_with("because it is encrypted")));
+        });
+    }
 }
