@@ -1,5 +1,8 @@
 //! What an ordinary user tries, and must not gain; what the machine's other users must not notice.
 
+mod confinement;
+mod encryption;
+
 use anyhow::{ensure, Result};
 
 use crate::support::cluster::{as_account, eventually, Cluster, SOON};
@@ -13,6 +16,8 @@ pub(crate) const ALL: &[Scenario] = &[
     long("trust-limits", limits),
     long("trust-leave", leave),
     long("trust-old-exports", old_exports),
+    long("trust-confinement", confinement::run),
+    long("trust-encryption", encryption::run),
 ];
 
 /// The guests' ordinary user, whose number is 1000.

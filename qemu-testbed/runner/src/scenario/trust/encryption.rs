@@ -1,0 +1,121 @@
+//! The files of an encrypted directory leave their node only if `run --carry` has named it.
+
+use anyhow::{ensure, Result};
+
+use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+
+const TOP: &str = "/srv/fscrypt";
+const IMAGE: &str = "/var/tmp/fscrypt.img";
+/// The content of the encrypted file.
+const SECRET: &str = "swordfish-in-the-clear";
+const WHY: &str = "is encrypted";
+
+pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
+    // With this option, all that is created later is encrypted.
+    let prepare = format!(
+        "set -e; files=$(mktemp -d); mkdir -p {TOP} $files/plain $files/mixed $files/later
+         echo text >$files/mixed/file; chmod 755 $files; chown -R user: $files/*
+         mkfs.ext4 -qF -b 4096 -O encrypt -I 256 -d $files {IMAGE} 16M; rm -r $files
+         mount -o loop,test_dummy_encryption {IMAGE} {TOP}"
+    );
+    cluster.sh(1, &prepare)?;
+    let fill = format!("mkdir secret && echo {SECRET} >secret/file && cp /bin/sleep secret");
+    cluster.sh(1, &within("mixed", &fill))?;
+    let results = [refusals(cluster), drain(cluster), consent(cluster)];
+    results.into_iter().collect::<Result<()>>()?;
+    eventually("the file system to be unused", SOON, || {
+        Ok(cluster.capture(1, &format!("umount {TOP}"))?.status.success().then_some(()))
+    })?;
+    cluster.sh(1, &format!("rm -d {IMAGE} {TOP}")).map(drop)
+}
+
+fn within(directory: &str, line: &str) -> String {
+    as_user(&format!("cd {TOP}/{directory} && {line}"))
+}
+
+fn start(cluster: &Cluster, directory: &str, words: &str) -> Result<u32> {
+    let job = cluster.sh(1, &within(directory, &format!("clusterctl run -d {words}")))?.parse()?;
+    cluster.find(1, job, "sleep").map(|_| job)
+}
+
+fn end(cluster: &Cluster, job: u32) -> Result<()> {
+    cluster.sh(1, &format!("clusterctl job kill {job} -s KILL"))?;
+    cluster.ended(1, job, SOON)
+}
+
+/// The files below Holon's directories on any node that have the secret.
+fn copies(cluster: &Cluster) -> Result<String> {
+    let line = format!("grep -rlsF {SECRET} /var/lib/holon*; true");
+    (1..=cluster.len()).map(|node| cluster.sh(node, &line)).collect()
+}
+
+fn stays(cluster: &Cluster, job: u32) -> Result<()> {
+    for words in [
+        format!("job move {job} --to node2 --dry-run"),
+        format!("job move {job} --to node2"),
+        format!("checkpoint {job} --to /home/user/fscrypt.ckpt --stop"),
+    ] {
+        super::refused(cluster, 1, &as_user(&format!("clusterctl {words}")), WHY)?;
+    }
+    cluster.sees_on(1, &cluster.find(1, job, "sleep")?, 1)?;
+    end(cluster, job)
+}
+
+fn refusals(cluster: &Cluster) -> Result<()> {
+    for (directory, options) in [
+        ("mixed/secret", "--checkpoint-every 1m"),
+        ("mixed/secret", "--may-leave"),
+        ("plain", "--carry ../mixed"),
+    ] {
+        let line = within(directory, &format!("clusterctl run -d {options} -- true"));
+        cluster.fails(1, &line, 125, WHY)?;
+    }
+    stays(cluster, start(cluster, "mixed/secret", "-- sleep 1000")?)?;
+    let deleted = "-- sh -c 'cp ../mixed/secret/file gone; exec <gone; rm gone; exec sleep 1000'";
+    stays(cluster, start(cluster, "plain", deleted)?)?;
+    stays(cluster, start(cluster, "later", "--portable -- sh -c 'mkdir new; exec sleep 1000'")?)
+}
+
+/// One job leaves without the encrypted directory, one is displaced, and one stays.
+fn drain(cluster: &Cluster) -> Result<()> {
+    let beside = start(cluster, "mixed", "-- sleep 1000")?;
+    let inside = start(cluster, "mixed/secret", "-- sh -c 'exec sleep 1000 <file'")?;
+    let mapping = start(cluster, "plain", "-- ../mixed/secret/sleep 1000")?;
+    let drain = "clusterctl drain node1 --carry --allow-wait --independent";
+    let said = [" --dry-run", ""].map(|it| cluster.sh(2, &format!("{drain}{it} 2>&1; true")));
+    let nodes = [beside, inside, mapping].map(|job| {
+        let id = cluster.find(2, job, "sleep")?;
+        cluster.sees_on(2, &id, 1)
+    });
+    let found = copies(cluster);
+    cluster.sh(2, "clusterctl uncordon node1")?;
+    for said in said {
+        let said = said?;
+        let line = said.lines().find(|it| it.contains("secret/sleep") && it.contains(WHY));
+        ensure!(line.is_some(), "the drain does not say why job {mapping} stays:\n{said}");
+        let stayed = nodes.each_ref().map(Result::is_ok);
+        ensure!(stayed == [false, false, true], "which jobs have stayed: {stayed:?}\n{said}");
+    }
+    let found = found?;
+    ensure!(found.is_empty(), "the secret is in {found}");
+    for job in [beside, inside, mapping] {
+        eventually(&format!("job {job} to return"), SOON, || {
+            Ok(cluster.sees_on(1, &cluster.find(1, job, "sleep")?, 1).ok())
+        })?;
+        end(cluster, job)?;
+    }
+    Ok(())
+}
+
+/// With consent, the job leaves, and its results arrive in the encrypted directory.
+fn consent(cluster: &Cluster) -> Result<()> {
+    let job = start(cluster, "mixed/secret", "--carry . -- sh -c 'exec sleep 1000'")?;
+    cluster.sh(1, &as_user(&format!("clusterctl job move {job} --to node2")))?;
+    ensure!(!copies(cluster)?.is_empty(), "the search does not find the job's copy");
+    cluster.sh(1, &within("mixed/secret", &format!("clusterctl job exec {job} -- cp file new")))?;
+    end(cluster, job)?;
+    eventually("the results, and the end of the copy", SOON, || {
+        let new = cluster.sh(1, &format!("cat {TOP}/mixed/secret/new 2>&1; true"))?;
+        Ok((new == SECRET && copies(cluster)?.is_empty()).then_some(()))
+    })
+}
