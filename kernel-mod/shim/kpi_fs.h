@@ -39,6 +39,7 @@ enum kpi_op_code {
 };
 
 enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
+enum kpi_open_asks { KPI_OPEN_ASKS_CONFINEMENT = 1 }; /* the second argument of KPI_OPEN_EXEC */
 enum kpi_transfer { KPI_TRANSFER_PAGES = 1, KPI_TRANSFER_APPEND = 2, KPI_TRANSFER_SYNC = 4 };
 enum kpi_sync_what { KPI_SYNC_FILE, KPI_SYNC_DATA, KPI_SYNC_FS };
 enum kpi_watch_how { KPI_WATCH_ADD, KPI_WATCH_NARROW };
@@ -200,6 +201,7 @@ void kapi_inode_write_pages(void *node, struct kpi_page_run *runs, size_t count,
 			    struct kpi_iter *from);
 void kapi_open_drop(void *open);
 void kapi_open_drop_one_way(void *open); /* does not wait for the home */
+bool kapi_open_is_confined(void *open);
 s64 kapi_open_call(void *open, const struct kpi_op *op);
 s64 kapi_open_read(void *open, s64 pos, struct kpi_iter *to, u32 flags);
 s64 kapi_open_write(void *open, s64 *pos, struct kpi_iter *from, u32 flags);
@@ -253,6 +255,8 @@ int kpi_server_open(struct kpi_server *server, const struct kpi_path *path, cons
 		    struct kpi_file **out);
 /* Opens read-only, without permission checks or fsnotify events. */
 int kpi_server_open_internal(const struct kpi_path *path, struct kpi_file **out);
+/* Whether a security module would confine or refuse the program. True if that is unknown. */
+bool kpi_server_confines(struct kpi_server *server, const struct kpi_path *program);
 void kpi_server_close(struct kpi_file *file, bool is_program); /* synchronously */
 /* KPI_OP_TRUNCATE, and KPI_OP_SYNC to KPI_OP_HAS_LOCK. */
 s64 kpi_server_call(struct kpi_server *server, struct kpi_file *file, const struct kpi_op *op);

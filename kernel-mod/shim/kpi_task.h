@@ -456,6 +456,8 @@ bool kpi_bprm_is_compat(struct linux_binprm *bprm); /* a 32-bit ELF file */
 bool kpi_bprm_has_caps(struct linux_binprm *bprm); /* a file with capabilities of its own */
 /* Whether a security module will confine the new program differently from init. */
 bool kpi_bprm_is_confined(struct linux_binprm *bprm, struct task_struct *init);
+/* Whether the caller is away from home, where a security module would confine the program. */
+bool kpi_bprm_is_confined_at_home(struct linux_binprm *bprm);
 /* The caller is traced, or shares its directory with another process. */
 bool kpi_bprm_is_unsafe(struct linux_binprm *bprm);
 u32 kpi_bprm_envc(struct linux_binprm *bprm);

@@ -57,6 +57,7 @@
 #include "fs/client_super.c"
 #include "fs/client_watch.c"
 #include "fs/client_writeback.c"
+#include "fs/server_exec.c"
 #include "fs/server_file.c"
 #include "fs/server_path.c"
 #include "fs/server_proc.c"

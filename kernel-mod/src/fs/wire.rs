@@ -88,6 +88,7 @@ same! {
     KPI_PROTECTED_FIFOS = protected::FIFOS,
     KPI_OPEN_PLAIN = open::PLAIN,
     KPI_OPEN_EXEC = open::EXEC,
+    KPI_OPEN_ASKS_CONFINEMENT = open::ASKS_CONFINEMENT,
     KPI_OPEN_LATE = open::DEFERRED,
     KPI_OPEN_STREAM = open::STREAM,
     KPI_TRANSFER_PAGES = transfer::PAGES,

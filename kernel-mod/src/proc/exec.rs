@@ -3,7 +3,7 @@
 //! A set-ID program gains its privileges only at the job's home, where the kernel knows the file,
 //! its owner and who may trace it. Executing one on another node therefore places it at home. A
 //! process that already has a surrogate cannot be placed, so its exec waits until it has moved
-//! home.
+//! home. The same goes for a program or script that a security module of the home confines.
 
 pub(crate) mod retry;
 
@@ -93,6 +93,7 @@ pub(crate) fn exec(current: &CurrentTask, bprm: &Bprm<'_>) -> Result {
     // In a balanced job, file capabilities must work too, and a 32-bit program could never return.
     let is_guarded = syscall_guard::is_guarded();
     let needs_home = bprm.is_set_id()
+        || bprm.is_confined_at_home()
         || is_guarded && (bprm.is_compat() || bprm.has_capabilities())
         || needs_cpu_of_home(bprm);
     if needs_home && is_guarded && !syscall_guard::is_vfork_child() {

@@ -80,6 +80,13 @@ impl ServerContext {
         Ok(File { file: ManuallyDrop::new(file), is_program })
     }
 
+    /// Whether a security module would confine or refuse a program if a process of the job executed
+    /// it with the caller's credentials. True if that cannot be found out.
+    pub fn confines(&self, program: &Path) -> bool {
+        // SAFETY: live objects.
+        unsafe { raw::kpi_server_confines(self.0.as_ptr(), &program.0) }
+    }
+
     /// Executes an operation on an open file.
     pub fn call(&self, file: &File, mut call: Call<'_>) -> Result<usize> {
         let op = to_raw(&mut call);

@@ -49,7 +49,7 @@ pub trait Loader: Sync {
     /// The file is an image with this number.
     fn image(&self, own: &CurrentTask, bprm: Bprm<'_>, image: u64) -> Result;
     /// The file is an ELF binary, and placement is on, the caller's job is guarded, or the file is
-    /// set-ID or the restore helper.
+    /// set-ID or the restore helper. Or it is any file that [`Bprm::is_confined_at_home`].
     fn exec(&self, own: &CurrentTask, bprm: Bprm<'_>) -> Result;
 }
 
@@ -139,6 +139,12 @@ impl Bprm<'_> {
     pub fn is_confined(&self, init: &Task) -> bool {
         // SAFETY: a live exec, which has its new credentials; a live task.
         unsafe { raw::kpi_bprm_is_confined(self.0.as_ptr(), init.as_raw()) }
+    }
+
+    /// Whether the caller is away from home, where a security module would confine the program.
+    pub fn is_confined_at_home(&self) -> bool {
+        // SAFETY: a live exec, which holds its file.
+        unsafe { raw::kpi_bprm_is_confined_at_home(self.0.as_ptr()) }
     }
 
     /// Whether the new program could be influenced by a tracer, by a process that shares the

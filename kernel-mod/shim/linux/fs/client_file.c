@@ -64,6 +64,9 @@ static int holonfs_open(struct inode *inode, struct file *file)
 	/* holonfs keeps shared memory coherent only for the open file that has created it. */
 	if (HOLONFS_I(inode)->flags & KPI_ATTR_MEMORY)
 		return kapi_syscall_open_at_home();
+	/* An exec opens its interpreters later, and no security module acts on those. */
+	if ((file->f_flags & __FMODE_EXEC) && !current->in_execve)
+		op.args[1] = KPI_OPEN_ASKS_CONFINEMENT;
 	if (file->f_flags & __FMODE_EXEC)
 		op.args[0] = KPI_OPEN_EXEC;
 	else if (!(file->f_flags & O_ACCMODE) && holonfs_lease(inode, true) > 0 &&
@@ -294,6 +297,11 @@ static int holonfs_lock(struct file *file, int cmd, struct file_lock *fl)
 	guard(rcu)();
 	fl->c.flc_pid = found.pid ? pid_nr(find_vpid(found.pid) ?: find_vpid(1)) : 0;
 	return min(rc, 0);
+}
+
+bool holonfs_is_confined(struct file *file)
+{
+	return file->f_op == &holonfs_file_fops && kapi_open_is_confined(file->private_data);
 }
 
 u32 holonfs_locks(struct file *file, struct task_struct *task)

@@ -120,6 +120,8 @@ int holonfs_write_back(struct inode *inode);
 int holonfs_flush_for_change(struct inode *inode);
 void holonfs_close_after_writeback(struct inode *inode, void *open);
 int holonfs_mmap(struct file *file, struct vm_area_struct *vma);
+/* Whether the file of an exec is on holonfs, and its home would confine it. */
+bool holonfs_is_confined(struct file *file);
 u32 holonfs_locks(struct file *file, struct task_struct *task); /* KPI_LOCKS_* */
 u32 holon_lock_process(struct task_struct *task); /* its PID in its job, or 0 outside of jobs */
 
@@ -179,6 +181,10 @@ void server_proc_exit(struct kpi_server *server);
 int server_proc_lookup(const struct path *dir, const char *name, struct path *out);
 /* Also for the files of other pseudo file systems that have no ->read_iter(). */
 ssize_t server_proc_read(struct file *file, u8 *out, size_t len, loff_t pos);
+
+struct linux_binprm;
+/* Whether this exec is only a trial of kpi_server_confines(). If so, it must fail. */
+bool holon_exec_trial_ends(struct linux_binprm *bprm);
 
 struct fsnotify_group;
 void server_put_group(struct fsnotify_group *group);

@@ -14,6 +14,7 @@
 #include <linux/unaligned.h>
 #include <linux/xattr.h>
 
+#include "../fs/internal.h"
 #include "../mm/uncached.h"
 #include "affinity.h"
 #include "cpu.h"
@@ -38,10 +39,17 @@ static int load(struct linux_binprm *bprm)
 {
 	int rc;
 
+	if (holon_exec_trial_ends(bprm))
+		return -ECANCELED;
 	if (holon_is_futex_agent())
 		return holon_futex_agent_load(bprm);
 	if (!memcmp(bprm->buf, "HOLONIMG", 8))
 		return kapi_image_load(bprm, get_unaligned_le64(bprm->buf + 8));
+	/* A script can have a profile too. No other format may load such a program here. */
+	if (kpi_bprm_is_confined_at_home(bprm)) {
+		rc = kapi_exec(bprm);
+		return rc == -ENOEXEC ? -EPERM : rc;
+	}
 	if (memcmp(bprm->buf, ELFMAG, SELFMAG))
 		return -ENOEXEC;
 	holon_cpu_bounds_lift_after_exec();
@@ -98,6 +106,11 @@ bool kpi_bprm_is_set_id(struct linux_binprm *bprm)
 		return false;
 	return ((inode->i_mode & S_ISUID) && !uid_eq(inode->i_uid, current_euid())) ||
 	       ((inode->i_mode & sgid) == sgid && !gid_eq(inode->i_gid, current_egid()));
+}
+
+bool kpi_bprm_is_confined_at_home(struct linux_binprm *bprm)
+{
+	return holonfs_is_confined(bprm->file);
 }
 
 bool kpi_bprm_has_caps(struct linux_binprm *bprm)

@@ -76,6 +76,8 @@ pub(super) struct File {
     /// Other processes can observe that it is open at home, so its close must be synchronous.
     is_observable: bool,
     closes_one_way: bool,
+    /// It is a program that a security module of the home would confine.
+    pub(super) is_confined: bool,
     /// The file's recall count plus one when the home last permitted stores through a mapping, or 0
     /// if it never has.
     stores_at: AtomicU64,
@@ -97,6 +99,7 @@ impl File {
             writes,
             is_observable,
             closes_one_way,
+            is_confined: false,
             stores_at,
             exported,
             round_trips,
@@ -247,6 +250,10 @@ impl FileOps for File {
             _ => {}
         }
         self.forward(call)
+    }
+
+    fn is_confined(&self) -> bool {
+        self.is_confined
     }
 
     fn close_one_way(&mut self) {

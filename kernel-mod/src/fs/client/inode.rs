@@ -375,12 +375,13 @@ impl InodeOps for Inode {
 
     fn open(&self, call: Call<'_>) -> Result<Box<dyn FileOps>> {
         let [how, ..] = call.args;
-        let id = if how == open::DEFERRED {
-            0
-        } else {
-            self.request(&self.open_request(&call))?.take_open()?
-        };
-        Ok(boxed(File::new(&self.0, id, call.flags, how))?)
+        if how == open::DEFERRED {
+            return Ok(boxed(File::new(&self.0, 0, call.flags, how))?);
+        }
+        let mut response = self.request(&self.open_request(&call))?;
+        let mut file = File::new(&self.0, response.take_open()?, call.flags, how);
+        file.is_confined = how == open::EXEC && response.header()?.value.get() != 0;
+        Ok(boxed(file)?)
     }
 
     fn stream(&self, call: Call<'_>) -> Result<FileRef> {

@@ -168,7 +168,7 @@ impl<'a> RequestContext<'a> {
             Op::FORGET => self.forget()?,
             Op::ACCESS if flags == 0 => self.describe()?,
             Op::ACCESS => self.handle()?.path().access(flags).and_then(|()| self.describe())?,
-            Op::OPEN => self.open_handle(first, flags)?,
+            Op::OPEN => self.open_handle(first, second, flags)?,
             Op::CREATE => {
                 let file = export.job.context.open(&self.handle()?.path(), self.call())?;
                 self.reply_with_open(file)?;
@@ -267,7 +267,7 @@ impl<'a> RequestContext<'a> {
         Ok(())
     }
 
-    fn open_handle(&mut self, how: u64, flags: u32) -> Result {
+    fn open_handle(&mut self, how: u64, asks: u64, flags: u32) -> Result {
         let (handle, job) = (self.handle()?, &self.export.job);
         if how == open::DEFERRED {
             handle.reader()?;
@@ -277,6 +277,8 @@ impl<'a> RequestContext<'a> {
         let open = Open::new(job, handle.id(), file, writer)?;
         if how == open::STREAM {
             self.reply.value = open.export()?.into();
+        } else if how == open::EXEC && asks == open::ASKS_CONFINEMENT {
+            self.reply.value = u64::from(job.context.confines(&handle.path())).into();
         }
         self.reply.open = self.export.add(open)?.into();
         self.describe()

@@ -182,6 +182,9 @@ pub mod open {
     pub const PLAIN: u64 = 0;
     /// An executable. Writes are denied while it is open.
     pub const EXEC: u64 = 1;
+    /// As the second argument of [`EXEC`], asks for the value 1 if a security module of the home
+    /// would confine the program. Release 0.3.0 ignores it.
+    pub const ASKS_CONFINEMENT: u64 = 1;
     /// The deferred open of a file that the client has already opened locally for reading.
     pub const DEFERRED: u64 = 2;
     /// A FIFO or device, whose open may block.

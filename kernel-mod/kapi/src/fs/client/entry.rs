@@ -232,6 +232,11 @@ extern "C" fn kapi_open_drop_one_way(mut open: Box<BoxedFile>) {
 }
 
 #[no_mangle]
+extern "C" fn kapi_open_is_confined(open: &BoxedFile) -> bool {
+    open.is_confined()
+}
+
+#[no_mangle]
 extern "C" fn kapi_open_call(open: &BoxedFile, op: RawCall<'_>) -> i64 {
     to_value(open.call(op.call()))
 }
