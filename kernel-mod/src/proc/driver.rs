@@ -30,7 +30,7 @@ use super::{
         with_mover, Input, Runtime,
     },
     surrogate::{
-        departures::DEPARTURES,
+        departures::{self, DEPARTURES},
         record::{ExitStatus, Role, RECORDS},
         signals::{self, EXITED_GROUPS},
     },
@@ -46,7 +46,8 @@ use crate::{
 pub(super) const MIGRATE: u8 = 0x02;
 pub(super) const SURROGATE: u8 = 0x03;
 
-/// The delay before retrying messages for which there was no queue space or memory.
+/// The delay before retrying messages for which there was no queue space or memory, and before
+/// checking again whether the tasks that moves have left behind have exited.
 const RETRY_NS: u64 = 200_000_000;
 /// The most inputs that are handled before task exits and timeouts are checked.
 const BATCH_MAX: usize = 64;
@@ -67,7 +68,9 @@ pub(crate) fn run(proc: &'static Runtime) {
 fn wait(proc: &Runtime) {
     let deadline = proc.mover.lock().as_ref().and_then(|mover| mover.poll_timeout());
     let deadline_ns = earliest_deadline(proc);
-    let retry_ns = if proc.outbox.retry() { clock::now_ns() + RETRY_NS } else { u64::MAX };
+    let has_old_tasks = departures::forget_exited_tasks(&mut proc.tables.lock());
+    let retry_ns =
+        if proc.outbox.retry() || has_old_tasks { clock::now_ns() + RETRY_NS } else { u64::MAX };
     let wanted_ns = deadline.map_or(u64::MAX, Instant::as_ns).min(deadline_ns).min(retry_ns);
     let left = (wanted_ns != u64::MAX)
         .then(|| Duration::from_nanos(wanted_ns.saturating_sub(clock::now_ns())));

@@ -28,7 +28,7 @@ use sched_migrate::{guard::relatives::Membership, table::Table, Failure};
 use zerocopy::IntoBytes;
 
 use self::{
-    departures::DEPARTURES,
+    departures::{DEPARTURES, OLD_TASKS},
     helper::{
         abort_restore, exec_helper, helper_failed, recover_from_failed_exec, EMPTY_AT, HELPER,
     },
@@ -383,5 +383,6 @@ pub(crate) fn clear(tables: &mut Tables) {
     tables[&RECORDS] = Table::new();
     tables[&EXITED_GROUPS] = Default::default();
     tables[&DEPARTURES] = Default::default();
+    tables[&OLD_TASKS] = Table::new();
     tables[&HELPER] = None;
 }

@@ -18,7 +18,7 @@ use crate::{
     postcopy::address_space,
     proc::{
         dump::{
-            freeze::Command,
+            freeze::{Command, Freezer},
             frozen,
             image::Plan,
             outgoing::{Outgoing, OUTGOING},
@@ -33,7 +33,7 @@ use crate::{
         },
         surrogate::{
             delegation,
-            departures::{Departure, DEPARTURES},
+            departures::{self, Departure, DEPARTURES},
             record::{record, Record, Role, RECORDS},
             signals,
         },
@@ -220,7 +220,28 @@ fn become_surrogate(proc: &Runtime, process: GlobalPid, slot: Slot, epoch: Epoch
         signals::kill_body(process, slot, epoch);
         outgoing.task.kill();
     });
-    outgoing.command(Command::Migrated(slot, epoch, record.ok()));
+    dismiss_tasks(proc, &outgoing, (slot, epoch), record.ok());
+}
+
+/// Has the tasks of a tree that has left exit, except for the one that becomes its surrogate.
+#[inline(never)]
+fn dismiss_tasks(
+    proc: &Runtime,
+    outgoing: &Outgoing,
+    (slot, epoch): (Slot, Epoch),
+    surrogate: Option<Arc<Record>>,
+) {
+    let root = outgoing.process;
+    let note = |freezer: Arc<Freezer>| {
+        let all = freezer.main_threads()?.into_iter();
+        let mut old = all.filter(|(pid, _)| surrogate.is_none() || *pid != root.pid.0);
+        let mut tables = proc.tables.lock();
+        old.try_for_each(|(_, task)| departures::note_old_task(&mut tables, task))
+    };
+    if let Some(Err(errno)) = outgoing.active_freezer().map(note) {
+        log::warn!("{root}: cannot note the tasks that it has left: {errno}");
+    }
+    outgoing.command(Command::Migrated(slot, epoch, surrogate));
 }
 
 #[inline(never)]
@@ -271,7 +292,7 @@ fn end(proc: &Runtime, process: GlobalPid, slot: Slot, epoch: Epoch) {
             job.relocation = Relocation::Left;
         }
     }
-    outgoing.command(Command::Migrated(slot, epoch, None));
+    dismiss_tasks(proc, &outgoing, (slot, epoch), None);
 }
 
 fn kill(proc: &Runtime, process: GlobalPid, failure: Failure) {

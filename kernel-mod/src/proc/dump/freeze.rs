@@ -227,6 +227,14 @@ impl Freezer {
         found.map(|(_, thread)| thread.task.clone())
     }
 
+    /// The main threads of the frozen tree's processes, with their PIDs.
+    pub(crate) fn main_threads(&self) -> Result<Vec<(u32, Task)>> {
+        let threads = self.threads.lock();
+        let complete_scan = self.state.lock().complete_scan;
+        let members = threads.iter().filter(|(_, thread)| thread.is_member(complete_scan));
+        collected(members.filter_map(|(_, it)| Some(Ok((it.leads?, it.task.clone())))))
+    }
+
     /// Takes the dumped state of a thread, and records which of its pending signals are in the
     /// image.
     pub(crate) fn take(&self, thread: &Task, dumped_signals: Vec<SigInfo>) -> Result<Box<Thread>> {

@@ -22,7 +22,7 @@ use crate::{
         inspect::members,
         object::{fd::dump::Exported, stores},
         runtime::{pulse::Pulse, Input},
-        surrogate::record::RECORDS,
+        surrogate::{departures::has_left, record::RECORDS},
         types::{
             cause::{Cause, ROOT},
             outcome::{dump_failure, DumpError, Obstacles},
@@ -360,18 +360,20 @@ pub(crate) fn inspect_tree(
 ) -> Result<Box<ProcessTree>> {
     let mut tree = members::snapshot(root, task, init, cause, |process| {
         let tables = job::lock()?;
-        Ok(tables[&RECORDS].get(process).is_some() || tables[&OUTGOING].get(process).is_some())
+        let is_leaving = tables[&OUTGOING].get(process).is_some() || has_left(&tables, process);
+        Ok(is_leaving || tables[&RECORDS].get(process).is_some())
     })?;
     stores::choose_uncached(&mut tree)?;
     Ok(tree)
 }
 
-/// Whether the process is migrating away, or a running ancestor or descendant of it is.
+/// Whether the process is migrating away, or a running ancestor or descendant of it is. For a task
+/// that a migration leaves behind, that lasts until its exit.
 pub(crate) fn is_moving(tables: &Tables, process: GlobalPid) -> bool {
-    move_of(tables, process).is_some()
+    move_of(tables, process).is_some() || has_left(tables, process)
 }
 
-/// The migration that [`is_moving`] refers to.
+/// The migration that [`is_moving`] refers to, unless it has been committed and reported.
 pub(crate) fn move_of(tables: &Tables, process: GlobalPid) -> Option<&Arc<Outgoing>> {
     let task = tables.jobs.find(process).ok()?;
     let found = tables[&OUTGOING].iter().find(|(root, it)| {

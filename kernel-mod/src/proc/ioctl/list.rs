@@ -6,7 +6,7 @@ use holon_uapi::proc as uapi;
 use kapi::{
     task::Task,
     uaccess::{self, UserSlice},
-    Result,
+    Errno, Result,
 };
 use netproto::{GlobalPid, Slot};
 use zerocopy::IntoBytes;
@@ -18,7 +18,10 @@ use crate::{
         dump::outgoing::OUTGOING,
         restore::incoming::{restores_of, INCOMING},
         runtime::residents::{SPACES, WITHOUT_SURROGATE},
-        surrogate::record::{Record, Role, RECORDS},
+        surrogate::{
+            departures::has_left,
+            record::{Record, Role, RECORDS},
+        },
         types::ids::process_of,
     },
 };
@@ -116,6 +119,7 @@ pub(crate) fn proc_find(_file: &OpenFile, arg: u64) -> Result<u64> {
         let tables = job::lock()?;
         match tables[&RECORDS].get(process) {
             Some(record) => record_entry(&tables, process, record),
+            None if has_left(&tables, process) => return Err(Errno::ESRCH),
             None => {
                 let task = tables.jobs.find(process)?;
                 let is_coming = restores_of(&tables, process).next().is_some();

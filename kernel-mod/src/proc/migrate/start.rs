@@ -23,12 +23,13 @@ use crate::{
     proc::{
         dump::{
             hot,
-            outgoing::{inspect_tree, is_moving, Outgoing, OutgoingKind, OUTGOING},
+            outgoing::{inspect_tree, is_moving, move_of, Outgoing, OutgoingKind, OUTGOING},
         },
         inspect::{blockers, facts, paths},
         object::stores::WritableFiles,
         runtime::{residents::SPACES, watches::watch, with_mover, Input, Runtime},
         surrogate::{
+            departures::has_left,
             record::{is_surrogate, RECORDS},
             shutdown::is_shutting_down,
         },
@@ -149,7 +150,7 @@ pub(crate) fn check_movable(
 ) -> core::result::Result<(Task, Task, Preliminaries), Blocked> {
     let (task, init) = {
         let tables = proc.tables.lock();
-        if is_surrogate(&tables, process) {
+        if is_surrogate(&tables, process) || has_left(&tables, process) {
             return Err(Failure::NotHere.into());
         }
         let found = find(&tables, process).map_err(|_| Failure::Killed)?;
@@ -198,7 +199,7 @@ pub(crate) fn start_if_movable(
     (target, cause): (Slot, Cause),
     until_ns: u64,
 ) -> core::result::Result<u64, Blocked> {
-    if is_moving(&proc.tables.lock(), process) {
+    if move_of(&proc.tables.lock(), process).is_some() {
         return Err(Failure::BeingMoved.into());
     }
     let found = check_movable(proc, process, cause).inspect_err(|blocked| {

@@ -1,14 +1,39 @@
-//! Passes on the signals that reach this node after their body has left it.
+//! What remains of a process that has left this node without a surrogate: its old task, which takes
+//! a while to exit, and the address for signals that still arrive here.
 
 use alloc::collections::VecDeque;
 
-use kapi::keyed::Keyed;
+use kapi::{keyed::Keyed, task::Task, Result};
 use netproto::{
     msg::surrogate::{Signal, SignalFlags},
     Epoch, GlobalPid, Slot,
 };
+use sched_migrate::table::Table;
+
+use crate::job::Tables;
 
 pub(crate) static DEPARTURES: Keyed<Departures> = Keyed::new(Departures(VecDeque::new()));
+
+/// By identity, the main threads of the processes that have left, until they exit.
+pub(super) static OLD_TASKS: Keyed<Table<usize, Task>> = Keyed::new(Table::new());
+
+/// Notes the main thread of a process that runs on another node from now on.
+pub(crate) fn note_old_task(tables: &mut Tables, task: Task) -> Result {
+    Ok(tables[&OLD_TASKS].insert(task.identity(), task)?)
+}
+
+/// Whether the task with this ID is only what a move has left behind. Nothing may take it for the
+/// process, nor its exit for the end of the process.
+pub(crate) fn has_left(tables: &Tables, process: GlobalPid) -> bool {
+    let old = &tables[&OLD_TASKS];
+    !old.is_empty() && tables.jobs.find(process).is_ok_and(|it| old.get(it.identity()).is_some())
+}
+
+/// Drops the old tasks that have exited, and returns whether any remain.
+pub(crate) fn forget_exited_tasks(tables: &mut Tables) -> bool {
+    tables[&OLD_TASKS].retain(|_, task| !task.dead());
+    !tables[&OLD_TASKS].is_empty()
+}
 
 const LEN_MAX: usize = 256;
 
