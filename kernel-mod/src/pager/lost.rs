@@ -51,5 +51,7 @@ pub(crate) fn report(fault: &PageFault<'_>, cause: Cause) {
         is_own_access: u32::from(is_own).into(),
         comm: owner.comm,
     };
-    events::emit(uapi::PAGE_LOST, slot.map_or(u32::MAX, |it| it.get().into()), lost.as_bytes());
+    // The job's status depends on a loss that ends one of its processes.
+    let emit = if is_own && owner.job != 0 { events::emit_kept } else { events::emit };
+    emit(uapi::PAGE_LOST, slot.map_or(u32::MAX, |it| it.get().into()), lost.as_bytes());
 }

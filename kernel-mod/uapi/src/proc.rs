@@ -510,7 +510,8 @@ pub const PEV_EXITED: u32 = 1;
 /// The body's node was lost, and its program is not run again. This is queued before the surrogate
 /// dies of `SIGKILL`, and stays queued while no daemon is attached.
 pub const PEV_NODE_LOST: u32 = 2;
-/// The origin's node was lost: the body here is killed. It stays queued likewise.
+/// The origin's node was lost: the body here is killed. It stays queued likewise. Detail: 1 if
+/// a placed exec has started that body on this node.
 pub const PEV_ORIGIN_LOST: u32 = 3;
 /// An exec was placed on `slot`.
 pub const PEV_PLACED: u32 = 4;

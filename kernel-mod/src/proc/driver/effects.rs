@@ -298,7 +298,7 @@ fn end(proc: &Runtime, process: GlobalPid, slot: Slot, epoch: Epoch) {
 fn kill(proc: &Runtime, process: GlobalPid, failure: Failure) {
     log::warn!("{process}: killed during a move: {failure}");
     if let Some(body) = record(proc, process).filter(|_| failure == Failure::OriginDown) {
-        events::process(process, ProcessEvent::OriginLost, body.peer().0, 0);
+        report_origin_lost(&body);
     }
     if let Some(outgoing) = outgoing(proc, process) {
         outgoing.command(Command::Kill);
@@ -329,9 +329,14 @@ fn body_lost(proc: &'static Runtime, process: GlobalPid, slot: Slot, epoch: Epoc
 fn origin_lost(proc: &Runtime, process: GlobalPid) {
     let record = proc.tables.lock()[&RECORDS].remove(process);
     if let Some(record) = record.filter(|record| record.role() == Role::Body) {
-        events::process(process, ProcessEvent::OriginLost, record.peer().0, 0);
+        report_origin_lost(&record);
         record.task.kill();
     }
+}
+
+fn report_origin_lost(body: &Record) {
+    let is_placed = body.state.lock().is_placed;
+    events::process(body.process, ProcessEvent::OriginLost, body.peer().0, is_placed.into());
 }
 
 fn report(proc: &Runtime, report: &Report) {

@@ -116,6 +116,7 @@ fn register_process(
         let is_stopped = member.freeze_image().is_ok_and(|it| it.signals.stop.signal().is_some());
         record.update(|state| {
             state.stopped = is_stopped;
+            state.is_placed = incoming.is_exec();
             state.group = Some(group);
             state.home_ids = is_from_home.then_some(ids);
         });

@@ -87,6 +87,8 @@ pub(crate) struct State {
     pub(crate) home_ids: Option<Ids>,
     /// Surrogate: what it has to start, because its body does.
     pub(crate) lead: Option<Membership>,
+    /// Body: it was started here by a placed exec.
+    pub(crate) is_placed: bool,
     /// Body: how many hangups it has got all signals of.
     pub(crate) hangups: u64,
     /// Surrogate: whether it led its process group when it became one.
@@ -164,6 +166,7 @@ impl Record {
             group: None,
             home_ids: None,
             lead: None,
+            is_placed: false,
             hangups: 0,
             leads_group: false,
             exit: None,
