@@ -41,6 +41,6 @@ pub use effect::{Effect, Report};
 pub use eligible::{Blockers, Reason, Reasons};
 pub use failure::{Failure, Step};
 pub use message::{Message, Offer};
-pub use mover::{Admission, Config, Mover, Request, Route};
+pub use mover::{Admission, Config, Departures, Mover, Purpose, Request, Route};
 pub use source::Work;
 pub use timing::Timing;

@@ -5,6 +5,7 @@
 //! perform them in their order; then arm a timer for [`Mover::poll_timeout`]. Times must not go
 //! backwards. Messages of the node to itself never become effects.
 
+mod departure;
 mod input;
 mod offer;
 mod peer;
@@ -13,6 +14,7 @@ mod state;
 use netproto::id::{AttemptId, Epoch, GlobalPid, RequestId, Slot};
 use netproto::time::Instant;
 
+pub use self::departure::{Departures, Purpose};
 use crate::directory::Directory;
 use crate::effect::{Effect, Effects};
 use crate::failure::Failure;
@@ -63,6 +65,8 @@ pub struct Request {
     pub process: GlobalPid,
     /// The kind of migration.
     pub work: Work,
+    /// Decides whether a node that is going down still makes the move.
+    pub purpose: Purpose,
     /// Where it is to go.
     pub target: Slot,
     /// Whether its memory of the last move is still being fetched: then [`Mover::fetched`] starts
@@ -151,6 +155,7 @@ struct Body {
 pub struct Mover {
     config: Config,
     admission: Admission,
+    departures: Departures,
     now: Instant,
     peers_up: u64,
     /// The peers that are up, but run an incompatible module.
@@ -171,6 +176,7 @@ impl Mover {
     pub const fn new(config: Config) -> Self {
         Self {
             admission: Admission::OPEN,
+            departures: Departures::Open,
             now: Instant::ZERO,
             peers_up: 0,
             peers_incompatible: 0,
@@ -221,6 +227,10 @@ impl Mover {
         if being_moved || self.sources.get(process).is_some() {
             return Err(Failure::BeingMoved);
         }
+        let is_to_origin = self.bodies.get(process).is_some_and(|it| it.origin == request.target);
+        if !self.departures.allows(request.purpose, is_to_origin) {
+            return Err(Failure::Aborted);
+        }
         if self.sources.len() >= self.config.sources_max {
             return Err(Failure::TooMany);
         }
@@ -228,12 +238,13 @@ impl Mover {
         self.reserve_effects().map_err(no_memory)?;
         self.sources.reserve(1).map_err(no_memory)?;
         let (origin, epoch) = self.origin_and_epoch(process)?;
-        let Request { pages, copied, threads, descriptors, .. } = request;
+        let Request { purpose, pages, copied, threads, descriptors, .. } = request;
         let Request { request, work, target, fetching, freezes_first, is_patient, .. } = request;
         let start = Start {
             request,
             process,
             work,
+            purpose,
             target,
             origin,
             epoch,

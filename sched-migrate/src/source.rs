@@ -17,6 +17,7 @@ use crate::deadline::Deadline;
 use crate::effect::{Effect, Effects, Report};
 use crate::failure::Failure;
 use crate::message::Message;
+use crate::mover::Purpose;
 use crate::phase::SourcePhase as Phase;
 use crate::timing::Timing;
 
@@ -41,6 +42,7 @@ pub(crate) struct Start {
     pub(crate) request: RequestId,
     pub(crate) process: GlobalPid,
     pub(crate) work: Work,
+    pub(crate) purpose: Purpose,
     pub(crate) target: Slot,
     pub(crate) origin: Slot,
     pub(crate) epoch: Epoch,
@@ -152,6 +154,10 @@ impl Source {
 
     pub(crate) const fn outcome(&self) -> Option<Outcome> {
         self.outcome
+    }
+
+    pub(crate) const fn start(&self) -> &Start {
+        &self.start
     }
 
     pub(crate) const fn epoch(&self) -> Epoch {

@@ -4,7 +4,7 @@ use netproto::id::{Epoch, GlobalPid, RequestId, Slot};
 use netproto::msg::migrate::{ImageKind, Prepared};
 use netproto::time::Instant;
 use sched_migrate::{
-    attempt::Issuer, Config, Effect, Message, Mover, Offer, Request, Timing, Work,
+    attempt::Issuer, Config, Effect, Message, Mover, Offer, Purpose, Request, Timing, Work,
 };
 
 const NOW: Instant = Instant::ZERO;
@@ -33,6 +33,7 @@ fn preparations_ms(descriptors: u64, timescale: u32) -> [u64; 3] {
         process: GlobalPid::new(1, 10),
         work: Work::Running,
         target: peer(),
+        purpose: Purpose::Spread,
         fetching: false,
         freezes_first: false,
         is_patient: false,

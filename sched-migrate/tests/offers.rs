@@ -7,8 +7,8 @@ use netproto::msg::migrate::{
 };
 use netproto::time::{Duration, Instant};
 use sched_migrate::{
-    attempt::Issuer, Admission, Config, Effect, Failure, Message, Mover, Offer, Request, Route,
-    Timing, Work,
+    attempt::Issuer, Admission, Config, Effect, Failure, Message, Mover, Offer, Purpose, Request,
+    Route, Timing, Work,
 };
 
 const NOW: Instant = Instant::ZERO;
@@ -260,6 +260,7 @@ fn request(pid: u32, target: u8) -> Request {
         process: GlobalPid::new(1, pid),
         work: Work::Running,
         target: slot(target),
+        purpose: Purpose::Spread,
         fetching: false,
         freezes_first: false,
         is_patient: false,

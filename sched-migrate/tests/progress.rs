@@ -4,7 +4,7 @@ use netproto::id::{AttemptId, Epoch, GlobalPid, RequestId, Slot};
 use netproto::msg::migrate::{ImageKind, Prepared, Progress};
 use netproto::time::{Duration, Instant};
 use sched_migrate::{
-    attempt::Issuer, Config, Effect, Failure, Message, Mover, Offer, Request, Timing, Work,
+    attempt::Issuer, Config, Effect, Failure, Message, Mover, Offer, Purpose, Request, Timing, Work,
 };
 
 const TARGET: u8 = 1;
@@ -57,6 +57,7 @@ fn source(is_patient: bool) -> (Mover, AttemptId) {
         process: process(),
         work: Work::Running,
         target: slot(TARGET),
+        purpose: Purpose::Spread,
         fetching: false,
         freezes_first: false,
         is_patient,

@@ -104,6 +104,12 @@ pub(crate) fn wait_for_dropped(limit: Duration) {
     }
 }
 
+/// How many pages this node has served to targets, in any form.
+pub(crate) fn pages_served() -> u64 {
+    use stats::{SERVED_CACHED, SERVED_DATA, SERVED_HELD, SERVED_ZERO};
+    [&SERVED_DATA, &SERVED_ZERO, &SERVED_CACHED, &SERVED_HELD].iter().map(|it| it.get()).sum()
+}
+
 /// The progress of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TransferStatus {

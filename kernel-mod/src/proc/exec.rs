@@ -40,6 +40,7 @@ use super::{
         exclusion::wait_for_inspections,
         finish,
         homeward::{self, ReturnReason},
+        start::purpose,
     },
     placement::{
         learn,
@@ -390,6 +391,7 @@ fn offer(
         request: RequestId(id),
         process: chosen.process,
         work: Work::Exec,
+        purpose: purpose(proc, chosen.process, chosen.is_set_id),
         target: chosen.target,
         fetching: false,
         freezes_first: false,

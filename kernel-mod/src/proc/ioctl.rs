@@ -113,6 +113,7 @@ pub(super) static IOCTLS: &[Ioctl] = &[
     Ioctl::new(uapi::RESTART_LEARN, "restart_learn", ADMIN, restart_learn),
     Ioctl::new(admission_uapi::ADMISSION_SET, "admission_set", ADMIN, admission::set),
     Ioctl::new(admission_uapi::ADMISSION_GET, "admission_get", ADMIN, admission::get),
+    Ioctl::new(admission_uapi::DEPARTURES_SET, "departures_set", ADMIN, admission::set_departures),
 ];
 
 fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
@@ -347,7 +348,7 @@ fn proc_counts(_file: &OpenFile, arg: u64) -> Result<u64> {
         leaving: tables[&OUTGOING].len() as u32,
         spaces,
         files,
-        reserved: 0,
+        pages_served: postcopy::address_space::pages_served() as u32,
     };
     drop(tables);
     uaccess::write(arg, &counts).map(|()| 0)

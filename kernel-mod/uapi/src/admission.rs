@@ -1,4 +1,4 @@
-//! Admission control: ioctls 0x4e and 0x4f of the device.
+//! Admission control: ioctls 0x4e, 0x4f and 0x6f of the device.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
@@ -9,6 +9,17 @@ use crate::number::{ior, iow};
 pub const ADMISSION_SET: u32 = iow::<Admission>(0x4e);
 /// Fills an [`Admission`].
 pub const ADMISSION_GET: u32 = ior::<Admission>(0x4f);
+/// Sets which moves and placements may leave this node, and cancels the others unless their targets
+/// commit them first. The argument points to a `DEPARTURES_*` value. Like an [`Admission`], it
+/// outlasts the caller, and fails with `ENOTCONN` before `CONFIG`.
+pub const DEPARTURES_SET: u32 = iow::<u32>(0x6f);
+
+/// All may leave.
+pub const DEPARTURES_OPEN: u32 = 0;
+/// A process whose job has its home here leaves only with that home, or for its origin.
+pub const DEPARTURES_EVACUATING: u32 = 1;
+/// A process leaves only if it needs its home.
+pub const DEPARTURES_CLOSED: u32 = 2;
 
 /// The size of the cordon's reason, including the terminating NUL.
 pub const WHY_LEN: usize = 112;
@@ -32,8 +43,7 @@ pub const ADMISSION_CORDONED: u32 = 1;
 pub const ADMISSION_LEAVING: u32 = 2;
 /// The node is shutting down. The exit of a killed body is not reported, so its origin treats it as
 /// lost with the node. [`ADMISSION_GET`] omits this flag. Clearing it ends the sessions with those
-/// origins, so that they learn of the loss. Setting it cancels the moves from this node, and
-/// until it is cleared, a process can leave only if it needs its home.
+/// origins, so that they learn of the loss.
 pub const ADMISSION_ENDING: u32 = 4;
 /// Only the processes of this node's own jobs and those that return are accepted, and pages held
 /// here are to leave. Not together with [`ADMISSION_CORDONED`].

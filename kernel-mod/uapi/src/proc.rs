@@ -432,8 +432,8 @@ pub struct ProcCounts {
     pub spaces: u32,
     /// Open files served to bodies elsewhere, or used here from elsewhere.
     pub files: u32,
-    /// Zero.
-    pub reserved: u32,
+    /// Pages that post-copy has served to other nodes. It wraps around.
+    pub pages_served: u32,
 }
 
 /// Event: make a helper for an image. Payload `EvRestore`.

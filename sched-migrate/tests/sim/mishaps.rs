@@ -1,7 +1,7 @@
 //! Injects crashes, pauses and kills, and notifies the peers.
 
 use netproto::id::{Epoch, GlobalPid, RequestId, Slot};
-use sched_migrate::{directory::ENDED_MAX, Failure, Request, Route, Step, Work};
+use sched_migrate::{directory::ENDED_MAX, Failure, Purpose, Request, Route, Step, Work};
 
 use super::event::{Event, Packet};
 use super::world::{mover, slot, Node, Task, World, NODES, PROCESS};
@@ -140,6 +140,7 @@ impl World {
                 process,
                 work,
                 target,
+                purpose: Purpose::Spread,
                 fetching: true,
                 freezes_first: false,
                 is_patient: false,

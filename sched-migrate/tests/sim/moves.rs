@@ -1,7 +1,7 @@
 //! Moves that are asked for, and how they end.
 
 use netproto::id::{RequestId, Slot};
-use sched_migrate::{Failure, Report, Request, Work};
+use sched_migrate::{Failure, Purpose, Report, Request, Work};
 
 use super::world::{Task, World, PROCESS};
 
@@ -32,6 +32,7 @@ impl World {
             process: PROCESS,
             work,
             target,
+            purpose: Purpose::Spread,
             fetching,
             freezes_first: false,
             is_patient: false,

@@ -21,7 +21,7 @@ use crate::{
             manifest,
             outgoing::{self, Outgoing, OUTGOING},
         },
-        migrate::finish::remove_outgoing,
+        migrate::{finish::remove_outgoing, start::purpose},
         object::{
             fd::{
                 dump::{self, Exported},
@@ -99,6 +99,7 @@ fn restart_remotely(
         request: RequestId(id),
         process,
         work: Work::PlacedAgain,
+        purpose: purpose(proc, process, false),
         target,
         fetching: false,
         freezes_first: false,

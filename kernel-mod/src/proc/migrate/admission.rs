@@ -1,6 +1,6 @@
 //! Admission control: whether this node accepts an incoming process tree. It checks the cordon,
 //! which the daemon sets and the module keeps, the available memory, and the credentials of a
-//! process that returns to its surrogate.
+//! process that returns to its surrogate. The daemon also sets here which processes may leave.
 
 use core::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,7 +8,7 @@ use ckpt::Manifest;
 use holon_uapi::admission as uapi;
 use kapi::{alloc::Memory, keyed::Keyed, task::Task, uaccess, Errno, Result};
 use netproto::GlobalPid;
-use sched_migrate::{Admission, Failure};
+use sched_migrate::{Admission, Departures, Failure};
 use vm_remote::rswap::lending::LendingMode as Lending;
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     job::{list::Relocation, Tables},
     net,
     proc::{
-        dump::{manifest, outgoing::OUTGOING},
+        dump::manifest,
         restore::incoming::INCOMING,
         runtime::{self, residents::SPACES, with_mover, Runtime},
         surrogate::{
@@ -61,11 +61,7 @@ pub(crate) fn set(_file: &OpenFile, arg: u64) -> Result<u64> {
         was
     })
     .ok_or(Errno::ENOTCONN)?;
-    let is_ending = gate.flags & uapi::ADMISSION_ENDING != 0;
-    set_shutting_down(is_ending);
-    if is_ending {
-        abort_moves(proc);
-    }
+    set_shutting_down(gate.flags & uapi::ADMISSION_ENDING != 0);
     proc.tables.lock()[&CORDON_REASON] = gate.why;
     let no_guests = flags == uapi::ADMISSION_NO_GUESTS;
     NO_GUESTS.store(no_guests, Ordering::Relaxed);
@@ -96,6 +92,20 @@ pub(crate) fn get(_file: &OpenFile, arg: u64) -> Result<u64> {
         why: proc.tables.lock()[&CORDON_REASON],
     };
     uaccess::write(arg, &record).map(|()| 0)
+}
+
+/// [`uapi::DEPARTURES_SET`].
+pub(crate) fn set_departures(_file: &OpenFile, arg: u64) -> Result<u64> {
+    let departures = match read_arg::<u32>(arg)? {
+        uapi::DEPARTURES_OPEN => Departures::Open,
+        uapi::DEPARTURES_EVACUATING => Departures::Evacuating,
+        uapi::DEPARTURES_CLOSED => Departures::Closed,
+        _ => return Err(Errno::EINVAL),
+    };
+    let proc = runtime::get()?;
+    with_mover(proc, |mover, now| mover.set_departures(now, departures)).ok_or(Errno::ENOTCONN)?;
+    proc.wake_driver();
+    Ok(0)
 }
 
 /// Whether this node is the home of a process's job. A job whose home is only moving here is new
@@ -167,18 +177,4 @@ fn has_room(tables: &Tables, process: GlobalPid, members: &[Manifest], freed: u6
     let wanted = pages.saturating_add(coming + fetching).saturating_sub(freed);
     let wanted = wanted.saturating_mul(PAGE_LEN);
     wanted.saturating_add(memory.total / RESERVE_DIVISOR) <= memory.available
-}
-
-/// Cancels the moves from this node, which would not be there to serve their memory.
-#[inline(never)]
-fn abort_moves(proc: &Runtime) {
-    let after = |last: Option<GlobalPid>| {
-        let tables = proc.tables.lock();
-        let mut all = tables[&OUTGOING].iter().map(|(process, _)| process);
-        all.find(|process| last.is_none_or(|last| *process > last))
-    };
-    for process in core::iter::successors(after(None), |last| after(Some(*last))) {
-        with_mover(proc, |mover, now| mover.abort(now, process));
-    }
-    proc.wake_driver();
 }

@@ -10,8 +10,8 @@ use kapi::{
     task::{current, Mapping, Task},
     Result,
 };
-use netproto::{AttemptId, GlobalPid, RequestId, Slot};
-use sched_migrate::{eligible::Reason, source::Work, Failure, Request, Timing};
+use netproto::{GlobalPid, RequestId, Slot};
+use sched_migrate::{eligible::Reason, source::Work, Failure, Purpose, Request, Timing};
 
 use super::{
     exclusion::{wait_for_inspections, Inspection},
@@ -31,7 +31,6 @@ use crate::{
         surrogate::{
             departures::has_left,
             record::{is_surrogate, RECORDS},
-            shutdown::is_shutting_down,
         },
         types::{
             cause::Cause,
@@ -111,11 +110,18 @@ impl Preliminaries {
     }
 
     /// The request for a move that has nothing to wait for.
-    fn request(&self, id: u64, process: GlobalPid, target: Slot, cause: Cause) -> Request {
+    fn request(
+        &self,
+        proc: &Runtime,
+        id: u64,
+        process: GlobalPid,
+        (target, cause): (Slot, Cause),
+    ) -> Request {
         Request {
             request: RequestId(id),
             process,
             work: Work::Running,
+            purpose: purpose(proc, process, cause == Cause::Homeward),
             target,
             fetching: false,
             freezes_first: matches!(cause, Cause::Relocation { .. }),
@@ -223,7 +229,7 @@ fn start(
     let extra_ns = first.extra_ns(timing);
     let id = proc.next_request();
     let is_relocation = matches!(cause, Cause::Relocation { .. });
-    let request = first.request(id, process, target, cause);
+    let request = first.request(proc, id, process, (target, cause));
     let Preliminaries { stored, watched, pages, threads, .. } = first;
     let is_adopted = {
         let tables = proc.tables.lock();
@@ -254,7 +260,9 @@ fn start(
     };
     let fetching = !spaces.is_empty() || stored.is_some() || !watched.is_empty();
     let request = Request { fetching, ..request };
-    let started = submit(proc, request, cause);
+    // Until this node has been configured, no peer is up.
+    let started = with_mover(proc, |mover, now| mover.start(now, request));
+    let started = started.unwrap_or(Err(Failure::TargetDown));
     let attempt = started.inspect_err(|_| drop(remove_outgoing(proc, process)))?;
     if fetching {
         // If the fetch fails or times out, the state machine's equal timeout ends the move.
@@ -280,21 +288,16 @@ fn start(
     Ok(id)
 }
 
-/// Hands a request to the state machine. A node that is going down accepts only moves home.
-fn submit(
-    proc: &Runtime,
-    request: Request,
-    cause: Cause,
-) -> core::result::Result<AttemptId, Failure> {
-    let started = with_mover(proc, |mover, now| {
-        // Under the mover's lock, a move either sees the flag or is cancelled by whoever sets it.
-        if is_shutting_down() && cause != Cause::Homeward {
-            return Err(Failure::Aborted);
-        }
-        mover.start(now, request)
-    });
-    // Until this node has been configured, no peer is up.
-    started.unwrap_or(Err(Failure::TargetDown))
+/// The [`Request::purpose`] of a move or placement of `process`.
+pub(crate) fn purpose(proc: &Runtime, process: GlobalPid, needs_home: bool) -> Purpose {
+    let tables = proc.tables.lock();
+    // While a job's home is moving, its processes can leave only with it.
+    let stays = tables.jobs.get(process.job).is_ok_and(|it| !it.is_away() && !it.is_relocating());
+    match () {
+        () if needs_home => Purpose::Need,
+        () if stays => Purpose::Spread,
+        () => Purpose::Evacuation,
+    }
 }
 
 /// The address spaces in a tree that are still fetching pages after their previous move.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holon_simkit::Rng;
 use netproto::RequestId;
-use sched_migrate::{Request, Work};
+use sched_migrate::{Purpose, Request, Work};
 
 use crate::cluster::Cluster;
 use crate::node::slot;
@@ -97,6 +97,7 @@ fn start_move(cluster: &mut Cluster, at: usize, process: usize, target: usize) {
         process: cluster.processes[process].name,
         work: Work::Running,
         target: slot(target),
+        purpose: Purpose::Spread,
         fetching: false,
         freezes_first: false,
         is_patient: false,

@@ -4,6 +4,7 @@
 use super::attempts::Attempts;
 use super::homes::{Separate, Ways};
 use super::observer::{Journal, Nobody, Observer};
+use super::overtime::{Overtime, Verdict, REMINDER};
 use super::plan::{self, Item};
 use super::run::Drain;
 use super::{announce_cordon, homes, loans, note, results};
@@ -16,12 +17,16 @@ use crate::job::Jobs;
 use crate::migrate::executor;
 use holon_api::frame::Connection;
 use holon_api::{ApiError, EventKind};
+use sched_migrate::Departures;
 use std::cell::LazyCell;
+use std::sync::mpsc::channel;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The reason that is shown for the cordon of a node that is shutting down.
 const GOES_DOWN: &str = "shutting down";
+/// How long a transfer may stand still after the deadline, at timescale 1.
+const STALL_TIME: Duration = Duration::from_secs(5);
 
 /// Cordons this node for its shutdown. An administrator's cordon outlasts that, but if the node is
 /// only rebooting, the others must not count it as departed.
@@ -50,6 +55,20 @@ pub(crate) fn close(cluster: &Arc<Cluster>, will_reboot: impl FnOnce() -> bool) 
     announce_cordon(cluster, own, &update);
 }
 
+/// Runs `work`, which empties this node. At `end`, or when that has finished, the moves that have
+/// not committed are cancelled, and no more begin: the node would not stay to serve their memory.
+pub(crate) fn until<T>(cluster: &Cluster, end: Instant, work: impl FnOnce() -> T) -> T {
+    let (working, finished) = channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let _ = finished.recv_timeout(end.saturating_duration_since(Instant::now()));
+            cordons::set_departures(cluster.node.device.as_deref(), Departures::Closed);
+        });
+        let _working = working;
+        work()
+    })
+}
+
 fn drain<'a>(cluster: &'a Arc<Cluster>, observer: &'a dyn Observer, end: Instant) -> Drain<'a> {
     let mut drain = Drain::new(cluster, observer, end);
     (drain.only_guests, drain.attempts) = (true, Attempts::whole());
@@ -58,7 +77,7 @@ fn drain<'a>(cluster: &'a Arc<Cluster>, observer: &'a dyn Observer, end: Instant
 
 /// Moves the homes of this node's portable jobs, and of the others if they may `carry` their files.
 /// Before a reboot, those that would otherwise be lost may also wait for this node.
-/// A move that has begun can take longer than `end`.
+/// A move that has begun can take longer than `end`, unless [`until`] cancels it.
 pub(crate) fn move_homes(jobs: &Jobs, carry: bool, end: Instant) -> Result<(), ApiError> {
     let will_reboot = LazyCell::new(systemd::will_reboot);
     let may_wait = |it: &JobRecord| it.uses_home_disk() && !it.runs_again() && *will_reboot;
@@ -158,15 +177,38 @@ pub(crate) fn evict_guests(cluster: &Arc<Cluster>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Waits until other nodes have fetched the memory that this node still holds for them.
+/// Waits until other nodes have fetched the memory that this node still holds for them, and until
+/// its own jobs have theirs. That lasts beyond `end` while pages flow.
 pub(crate) fn wait_for_fetches(
     cluster: &Arc<Cluster>,
     connection: &Connection,
     end: Instant,
 ) -> Result<(), ApiError> {
-    drain(cluster, connection, end).wait_for_fetches()?;
+    let drain = drain(cluster, connection, end);
+    let mut overtime = Overtime::new(end, cluster.node.time(STALL_TIME));
+    drain.wait_for_fetches_while(|left| {
+        let state = (left.spaces, left.attempts, left.held_pages, page_counts(cluster));
+        match overtime.check(Instant::now(), state) {
+            Verdict::Wait => Ok(true),
+            Verdict::Remind => drain.progress(REMINDER.into()).map(|()| true),
+            Verdict::GiveUp => {
+                drain.progress("some memory has not been transferred in time".into())?;
+                Ok(false)
+            }
+        }
+    })?;
     note(cluster, EventKind::DrainDone, cluster.node.name(), None);
     Ok(())
+}
+
+/// The pages that this node has served, and those that its own jobs have yet to fetch. A guest's do
+/// not count, because one that is still here is about to be killed.
+fn page_counts(cluster: &Cluster) -> Option<(u32, u64)> {
+    let device = cluster.node.device.as_ref()?;
+    let (counts, processes) = (device.counts().ok()?, device.processes().ok()?);
+    let is_ours = |job| cluster.job(job).is_some_and(|it| it.home == cluster.node.own());
+    let fetching = processes.iter().filter(|it| it.remote_pages != 0 && is_ours(it.job));
+    Some((counts.pages_served, fetching.map(|it| it.remote_pages).sum()))
 }
 
 /// Like [`wait_for_fetches`], and also lets other nodes replace the checkpoints that are stored

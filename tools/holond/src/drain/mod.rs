@@ -9,6 +9,7 @@ mod homes;
 mod loans;
 mod observer;
 pub(crate) mod operation;
+pub(crate) mod overtime;
 pub(crate) mod plan;
 mod procedure;
 mod quorum;

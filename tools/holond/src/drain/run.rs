@@ -272,13 +272,21 @@ impl<'a> Drain<'a> {
     /// Waits until other nodes have fetched the memory that this node holds for them, if any are
     /// up.
     pub(super) fn wait_for_fetches(&self) -> Result<(), ApiError> {
+        self.wait_for_fetches_while(|_| Ok(Instant::now() <= self.end))
+    }
+
+    /// The same, for as long as `has_time` allows, which gets what remains.
+    pub(super) fn wait_for_fetches_while(
+        &self,
+        mut has_time: impl FnMut(&Remaining) -> Result<bool, ApiError>,
+    ) -> Result<(), ApiError> {
         let (mut told, mut held_pages) = (0, 0);
         loop {
             let left = self.left()?;
             let waiting = left.spaces + left.attempts;
             let is_left = waiting == 0 && left.held_pages == 0;
             let is_alone = self.cluster.all_up() == [self.slot];
-            if is_left || is_alone || Instant::now() > self.end {
+            if is_left || is_alone || !has_time(&left)? {
                 return Ok(());
             }
             if waiting != told {

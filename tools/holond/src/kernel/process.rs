@@ -12,7 +12,7 @@ use nix::errno::Errno;
 use nix::unistd::{getgrouplist, Gid, Uid, User};
 use nix::Result;
 use sched_migrate::policy::learned::Thresholds;
-use sched_migrate::Failure;
+use sched_migrate::{Departures, Failure};
 use std::ffi::CString;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
@@ -146,6 +146,16 @@ impl Device {
         ioctl_record(self.as_fd(), admission_uapi::ADMISSION_GET, &mut record)?;
         record.flags |= admission_uapi::ADMISSION_ENDING;
         ioctl_record(self.as_fd(), admission_uapi::ADMISSION_SET, &mut record).map(drop)
+    }
+
+    /// Sets which moves may leave this node, and cancels the others.
+    pub(crate) fn set_departures(&self, departures: Departures) -> Result<()> {
+        let mut number = match departures {
+            Departures::Open => admission_uapi::DEPARTURES_OPEN,
+            Departures::Evacuating => admission_uapi::DEPARTURES_EVACUATING,
+            Departures::Closed => admission_uapi::DEPARTURES_CLOSED,
+        };
+        ioctl_record(self.as_fd(), admission_uapi::DEPARTURES_SET, &mut number).map(drop)
     }
 
     /// The reason for the cordon that the module has, if any.

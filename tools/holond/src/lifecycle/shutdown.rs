@@ -1,15 +1,17 @@
 //! Handles the shutdown of this machine: moves away the processes that can continue elsewhere, and
-//! kills the rest. Every step has a time limit.
+//! kills the rest. Every step has a time limit, which only memory that is still flowing extends.
 //!
 //! systemd stops `holond-shutdown.service` before the daemon and the network, which calls [`run`].
 //! That asks the daemon to drain the node ([`serve`]). If the daemon is not running or takes too
 //! long, [`run`] ends the jobs itself. If [`run`] does not get that far, [`finish`] does.
 
 use super::teardown::Remaining;
+use crate::cluster::nodes::cordons::set_departures;
 use crate::cluster::record::JobRecord;
 use crate::cluster::table::store;
 use crate::config;
 use crate::drain::evacuate;
+use crate::drain::overtime::{Overtime, Verdict, REMINDER};
 use crate::home_move::returns;
 use crate::host::cgroup::{self, Instance};
 use crate::host::{systemd, tasks, text};
@@ -22,6 +24,7 @@ use anyhow::{bail, ensure, Context, Result};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
 use holon_api::{ApiError, SOCKET_PATH};
+use sched_migrate::Departures;
 use sd_notify::NotifyState;
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream;
@@ -33,8 +36,10 @@ use std::time::{Duration, Instant};
 /// How long processes may take to exit after they were asked to, and again after they were killed.
 /// A job's init stops waiting a second earlier.
 pub(super) const END_TIME: Duration = Duration::from_secs(5);
-/// The time that the daemon gets in addition to the time for moves.
+/// The time that the daemon gets in addition to the time for moves, and after each report.
 const DAEMON_TIME: Duration = Duration::from_secs(20);
+/// How often the progress of a recall of swapped pages is checked.
+const RECALL_STEP: Duration = Duration::from_secs(1);
 
 /// Why a restartable job is stopped.
 const REASON: &str = "its home is shutting down";
@@ -75,20 +80,42 @@ pub fn finish() -> Result<()> {
 /// Ends all job processes on this node without the daemon's help, and fetches its remote memory
 /// until `end`.
 fn clear_node(end: Instant) {
-    let say = |line| log::info!("{line}");
+    let say = |line: String| report(&line);
     let device = Device::open().ok();
+    set_departures(device.as_ref(), Departures::Closed);
     let own = text::read(SLOT).ok().and_then(|slot| slot.trim().parse().ok());
     let homes: HashMap<u32, u32> = store::read().iter().map(|r| (r.job, r.home)).collect();
     let (guests, ours) = left_here(|job| is_guest(own, homes.get(&job).copied()));
     lose(device.as_ref(), &guests, say);
     end_jobs(&ours, say);
     // Once the network is down, an access to a remote page could never complete.
-    let end = end.max(Instant::now() + END_TIME);
-    let far = device.map_or(0, |device| monitor::bring_home(&device, end));
-    if far != 0 {
-        log::warn!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256));
-    }
+    device.inspect(|device| recall_memory(device, end, say));
     returns::save_temporary_files(extend_timeout);
+}
+
+/// Fetches this node's swapped pages back. That lasts beyond `end` while they arrive.
+pub(super) fn recall_memory(device: &Device, end: Instant, say: impl Fn(String)) {
+    let mut overtime = Overtime::new(end, END_TIME);
+    loop {
+        let far = monitor::bring_home(device, Instant::now() + RECALL_STEP);
+        if far == 0 {
+            return;
+        }
+        match overtime.check(Instant::now(), far) {
+            Verdict::Wait => {}
+            Verdict::Remind => say(REMINDER.into()),
+            Verdict::GiveUp => {
+                let mib = far.div_ceil(256);
+                return say(format!("{mib} MiB of this machine's memory are still on other nodes"));
+            }
+        }
+    }
+}
+
+/// Logs a line of progress, and has systemd wait for the steps that may follow it.
+fn report(line: &str) {
+    log::info!("{line}");
+    extend_timeout(DAEMON_TIME + 8 * END_TIME);
 }
 
 fn extend_timeout(time: Duration) {
@@ -100,7 +127,8 @@ fn extend_timeout(time: Duration) {
 
 /// Asks the daemon to drain this node, and logs its progress.
 pub(super) fn ask_daemon(request: fn(u64) -> Request, time: Duration) -> Result<()> {
-    let end = Instant::now() + time + DAEMON_TIME + 4 * END_TIME;
+    let silence = DAEMON_TIME + 4 * END_TIME;
+    let mut end = Instant::now() + time + silence;
     let socket = UnixStream::connect(SOCKET_PATH).context("holond is not running")?;
     let connection = Connection::new(socket);
     let timeout_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -111,7 +139,10 @@ pub(super) fn ask_daemon(request: fn(u64) -> Request, time: Duration) -> Result<
         connection.socket().set_read_timeout(Some(left))?;
         let frame = connection.receive::<Reply>().context("holond does not respond")?;
         match frame.context("holond closed the connection")?.value {
-            Reply::Progress { line } => log::info!("{line}"),
+            Reply::Progress { line } => {
+                report(&line);
+                end = end.max(Instant::now() + silence);
+            }
             Reply::Error(error) => bail!("{error}"),
             _ => return Ok(()),
         }
@@ -125,10 +156,33 @@ pub(crate) fn serve(
     time: Duration,
 ) -> Result<(), ApiError> {
     systemd::mark_shutdown_begun();
+    set_departures(jobs.node.device.as_deref(), Departures::Evacuating);
     // Cordon first, so that nodes which shut down together do not move processes to each other.
     evacuate::close(&jobs.cluster, systemd::will_reboot);
-    let end = Instant::now() + time;
-    let (moves, carry) = (!time.is_zero(), config::drain_carries());
+    let (end, moves) = (Instant::now() + time, !time.is_zero());
+    let moved = evacuate::until(&jobs.cluster, end, || send_away(jobs, connection, moves, end));
+    // This includes a job that was still starting during the earlier calls.
+    give_back(jobs, REASON, |_| true);
+    let say = |line| drop(connection.send(&Reply::Progress { line }));
+    let (guests, ours) = by_home(jobs);
+    end_jobs(&ours, say);
+    // Wait only after this home's jobs have ended, because their memory need not be fetched.
+    let fetched =
+        if moves { evacuate::wait_for_fetches(&jobs.cluster, connection, end) } else { Ok(()) };
+    lose(jobs.node.device.as_deref(), &guests, say);
+    moved.and(fetched)?;
+    let _ = connection.send(&Reply::Done { note: String::new() });
+    Ok(())
+}
+
+/// Has other nodes restart the jobs that can. With `moves`, jobs and guests first try to move.
+fn send_away(
+    jobs: &Arc<Jobs>,
+    connection: &Connection,
+    moves: bool,
+    end: Instant,
+) -> Result<(), ApiError> {
+    let carry = config::drain_carries();
     // A slow move of a home must not take the time of the guests, nor that for ending the jobs.
     let homes_moved = moves.then(|| in_background(jobs, move |jobs| move_homes(jobs, carry, end)));
     give_back(jobs, REASON, |record| !moves || record.uses_home_disk() && !carry);
@@ -144,20 +198,7 @@ pub(crate) fn serve(
     if let Some(given_back) = given_back {
         let _ = given_back.recv();
     }
-    // This includes a job that was still starting during the earlier calls.
-    give_back(jobs, REASON, |_| true);
-    let say = |line| drop(connection.send(&Reply::Progress { line }));
-    let (guests, ours) = by_home(jobs);
-    end_jobs(&ours, say);
-    // Wait only after this home's jobs have ended, because their memory need not be fetched. A
-    // process that has moved at the last moment gets additional time.
-    let end = end.max(Instant::now() + END_TIME);
-    let fetched =
-        if moves { evacuate::wait_for_fetches(&jobs.cluster, connection, end) } else { Ok(()) };
-    lose(jobs.node.device.as_deref(), &guests, say);
-    moved.and(fetched)?;
-    let _ = connection.send(&Reply::Done { note: String::new() });
-    Ok(())
+    moved
 }
 
 fn move_homes(jobs: &Jobs, carry: bool, end: Instant) {
@@ -239,8 +280,8 @@ fn lose(device: Option<&Device>, guests: &[Instance], say: impl Fn(String)) {
     }
 }
 
-/// Tells the module that this node goes down. It then cancels the moves that are still under way.
-pub(super) fn announce_end(device: Option<&Device>) {
+/// Tells the module that the guests which are killed from now on are lost with this node.
+fn announce_end(device: Option<&Device>) {
     if let Some(Err(errno)) = device.map(Device::lose_bodies) {
         log::error!(
             "cannot announce the shutdown to the module: {errno}; other nodes will see their \

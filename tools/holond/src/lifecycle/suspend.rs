@@ -18,13 +18,14 @@ use crate::host::{logind, systemd, tasks};
 use crate::job::{list, Jobs};
 use crate::migrate::executor::{self, Move, Outcome, Progress};
 use crate::migrate::requests::Migrate;
-use crate::swap::{monitor, scope};
+use crate::swap::scope;
 use anyhow::Result;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
 use holon_api::rows::ProcessRow;
 use holon_api::ApiError;
 use parking_lot::Mutex;
+use sched_migrate::Departures;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -95,10 +96,12 @@ fn settle(jobs: &Arc<Jobs>, connection: &Connection, end: Instant) -> Result<(),
     prepared
 }
 
-/// Announces the sleep with a cordon and returns that, unless this node is shutting down.
+/// Announces the sleep with a cordon and returns that, unless this node is shutting down. The
+/// processes of this home stop leaving it, or they could never all be gathered.
 fn close(jobs: &Jobs) -> Option<CordonUpdate> {
     let own = jobs.node.own();
     let update = jobs.cluster.state().cordons.for_sleep(own, ASLEEP)?;
+    cordons::set_departures(jobs.node.device.as_deref(), Departures::Evacuating);
     cordons::apply(&jobs.cluster, own, update.clone());
     announce_cordon(&jobs.cluster, own, &update);
     Some(update)
@@ -119,6 +122,7 @@ fn await_waking(jobs: &Jobs, cordon: Option<CordonUpdate>) {
         return;
     }
     scope::reopen();
+    cordons::set_departures(jobs.node.device.as_deref(), Departures::Open);
     // This also ends the sessions with the homes of guests that were killed, if they have lasted.
     cordons::update_module(&jobs.cluster);
     if let Some(cordon) = cordon {
@@ -140,25 +144,21 @@ fn prepare(jobs: &Arc<Jobs>, connection: &Connection, end: Instant) -> Result<()
     let cluster = &jobs.cluster;
     let lease_lapses = cluster.others_may_decide(cluster.all_up());
     let say = |line| drop(connection.send(&Reply::Progress { line }));
-    let moved = std::thread::scope(|scope| {
-        scope.spawn(|| send_away(jobs, lease_lapses, end));
-        scope.spawn(|| gather(jobs, |it| !leaves(it, lease_lapses), end));
-        evacuate::move_guests(cluster, connection, end)
+    let moved = evacuate::until(cluster, end, || {
+        let moved = std::thread::scope(|scope| {
+            scope.spawn(|| send_away(jobs, lease_lapses, end));
+            scope.spawn(|| gather(jobs, |it| !leaves(it, lease_lapses), end));
+            evacuate::move_guests(cluster, connection, end)
+        });
+        // A job that has failed to leave at the last moment gets additional time.
+        gather(jobs, |_| true, end.max(Instant::now() + END_TIME)).into_iter().for_each(say);
+        moved
     });
-    // What has moved at the last moment gets additional time.
-    let end = end.max(Instant::now() + END_TIME);
-    for obstacle in gather(jobs, |_| true, end) {
-        say(obstacle);
-    }
-    // Even without guests: a process of this home that left now would be killed.
-    shutdown::announce_end(jobs.node.device.as_deref());
-    // The gathering may have spent all the time on a move that has just been cancelled.
-    let end = end.max(Instant::now() + END_TIME);
-    let far = jobs.node.device.as_ref().map_or(0, |device| monitor::bring_home(device, end));
-    if far != 0 {
-        say(format!("{} MiB of this machine's memory are still on other nodes", far.div_ceil(256)));
-    }
     let stored = evacuate::wait_for_stored(cluster, connection, end);
+    // This comes second, because the memory that has just returned may have been swapped out.
+    if let Some(device) = &jobs.node.device {
+        shutdown::recall_memory(device, end, say);
+    }
     shutdown::lose_guests(jobs, say);
     moved.and(stored)
 }
@@ -190,8 +190,8 @@ fn wait_while(jobs: &Jobs, end: Instant, is_pending: impl Fn() -> bool) {
     }
 }
 
-/// Brings the processes of the chosen jobs of this home back with their memory, because other nodes
-/// kill them when they lose the home. Returns what is still missing at `end`.
+/// Brings the processes of the chosen jobs of this home back, because other nodes kill them when
+/// they lose the home. Returns what is still missing at `end`.
 fn gather(jobs: &Arc<Jobs>, is_chosen: impl Fn(&JobRecord) -> bool, end: Instant) -> Vec<String> {
     let own = jobs.node.own();
     let mut obstacles = Vec::new();
@@ -207,20 +207,16 @@ fn gather(jobs: &Arc<Jobs>, is_chosen: impl Fn(&JobRecord) -> bool, end: Instant
             let request = Migrate { process: row.id, to: own, requester: ROOT };
             (from != own).then_some((row.id, Move { from, request }))
         };
-        // Read this first, because a move that began before the cordon may yet take one away.
+        // Read this first, because a cancelled move may have committed, and yet take one away.
         let counts = jobs.node.device.as_ref().and_then(|device| device.counts().ok());
         let is_leaving = counts.is_some_and(|it| it.leaving != 0);
         let list = list::processes(jobs);
         let heads = list.items.iter().filter(|row| is_ours(row.job) && row.parent == 0);
         let moves: Vec<_> = heads.filter_map(plan).collect();
-        // Read this last, because a process may just have returned by itself.
-        let here = jobs.node.device.as_ref().and_then(|device| device.processes().ok());
-        let is_fetching = here.iter().flatten().any(|it| is_ours(it.job) && it.remote_pages != 0);
-        if moves.is_empty() && !is_fetching && !is_leaving {
+        if moves.is_empty() && !is_leaving {
             return Vec::new();
         }
         if Instant::now() > end {
-            obstacles.extend(is_fetching.then(|| "some memory has not returned in time".into()));
             return obstacles;
         }
         obstacles.clear();

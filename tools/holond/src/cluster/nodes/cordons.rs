@@ -5,9 +5,11 @@
 
 use crate::cluster::table::store::{self, STATE_DIR};
 use crate::cluster::Cluster;
+use crate::kernel::Device;
 use crate::rpc::request;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
+use sched_migrate::Departures;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -222,6 +224,13 @@ pub(crate) fn update_module(cluster: &Cluster) {
     }
 }
 
+/// Sets which moves may leave this node. Unlike its cordon, that changes only when it goes down.
+pub(crate) fn set_departures(device: Option<&Device>, departures: Departures) {
+    if let Some(Err(errno)) = device.map(|device| device.set_departures(departures)) {
+        log::error!("cannot tell the module which processes may leave this node: {errno}");
+    }
+}
+
 /// Restores this node's cordon state at startup, from the module and from disk.
 pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
     match cluster.node.device.as_ref().map(|device| device.cordon()) {
@@ -240,6 +249,7 @@ pub(crate) fn read_cordon(cluster: &Arc<Cluster>) {
     super::unaware::load(cluster);
     // After a cancelled shutdown, the module may still have the state that the shutdown has set.
     update_module(cluster);
+    set_departures(cluster.node.device.as_deref(), Departures::Open);
 }
 
 #[cfg(test)]
