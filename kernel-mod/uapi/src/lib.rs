@@ -56,7 +56,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (12, 0x40bb_9f2a_deb7_e482),
+            (13, 0x9e5d_edbf_655c_5449),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }
