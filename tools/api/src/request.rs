@@ -354,6 +354,9 @@ pub struct RunSpec {
     /// Its tools count the CPUs of one node, even if it is balanced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node_cpus: bool,
+    /// It keeps its status although it has lost a process.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_loss: bool,
     /// Every checkpoint and move of its home resets the connections that leave it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reset_connections: bool,

@@ -5,12 +5,14 @@
 
 mod balance;
 mod drain;
+mod loss;
 mod machine;
 mod memory;
 mod stored;
 
 pub use balance::{BalanceRow, DecisionRow};
 pub use drain::{Blocked, DrainResult, JobFate, JobOutcome, Remaining};
+pub use loss::{LossCause, LossRow, LostProcess};
 pub use machine::MachineRow;
 pub use memory::{Hurt, Impact, Latencies, MemoryPeer, MemoryRow};
 pub use stored::{CheckpointFailure, StoredCheckpoint};
@@ -160,7 +162,8 @@ pub struct JobRow {
     pub command: String,
     /// When it was started.
     pub started: String,
-    /// The first process's exit status, 128+n for a signal, once it has ended.
+    /// The first process's exit status, 128+n for a signal, once it has ended. It is 245 if that
+    /// process was lost, and in place of 0 if the job has lost another one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<i32>,
     /// The path, on the home node, of the log file that receives its output, if it has one.
@@ -172,6 +175,12 @@ pub struct JobRow {
     /// How many of its processes the kernel's OOM killer has killed.
     #[serde(skip_serializing_if = "is_default")]
     pub oom_kills: u64,
+    /// The processes that its current run has lost to a failure of the cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost: Option<LossRow>,
+    /// Whether it was started with `--accept-loss`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub accept_loss: bool,
     /// Its name, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,

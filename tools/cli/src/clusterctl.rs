@@ -39,7 +39,7 @@ pub fn exit_codes() -> Vec<(String, String)> {
     let row = |status: &dyn ToString, text: &str| (status.to_string(), text.to_owned());
     let mut rows = vec![row(&0, "success")];
     rows.extend(Code::ALL.iter().map(|code| row(&code.status(), code.text())));
-    rows.push(row(&EXIT_NODE_LOST, "run: the node that was running the command failed"));
+    rows.push(row(&EXIT_NODE_LOST, "run: the command, or another process of its job, was lost"));
     rows.push(row(&"else", "run: the command's exit status, or 128+n if signal n killed it"));
     rows
 }

@@ -272,6 +272,7 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
             row.oom_kills
         );
     }
+    out.extend(row.lost.iter().flat_map(|it| it.describe()).map(|it| format!("  {it}\n")));
     if !processes_of.is_empty() {
         out += &processes(processes_of, room);
     }

@@ -432,6 +432,7 @@ pub(crate) fn spec(run: &RunArgs) -> Result<RunSpec, ApiError> {
         addresses: run.addresses.clone(),
         may_leave: run.may_leave,
         node_cpus: run.node_cpus,
+        accept_loss: run.accept_loss,
         reset_connections: run.reset_connections,
         workspace: None,
         login: false,

@@ -214,10 +214,10 @@ pub(super) fn death(story: &mut Story) -> Result<()> {
     story.verify(&what, true)?;
     story.cluster().ended(1, lost, SOON)?;
     let status = story.user_types(1, "cat lost.status")?;
-    story.verify(
-        "the parent of the lost process got exit status 245, which means that its node was lost",
-        status.trim() == "245",
-    )?;
+    story.verify("the parent of the lost process saw it as killed", status.trim() == "137")?;
+    let waited = story.user_types(1, &format!("clusterctl job wait {lost} 2>&1; echo $?"))?;
+    let is_named = waited.contains(&id) && waited.trim().ends_with("245");
+    story.verify("its job has ended with status 245, and names the process", is_named)?;
     let events = story.cluster().events(1)?;
     let named = events
         .iter()

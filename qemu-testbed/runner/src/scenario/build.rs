@@ -56,6 +56,8 @@ pub(crate) fn node_killed(cluster: &mut Cluster) -> Result<()> {
     check(cluster, &wanted)?;
     let again = cluster.events(1)?.into_iter().rev().find(|e| e.kind == "placed-again");
     again.context("no event says that a lost child ran again")?;
+    // Work that was repeated is no loss.
+    cluster.sh(1, &format!("clusterctl job wait {job}"))?;
     cluster.start(3)
 }
 

@@ -1,12 +1,14 @@
 //! A node loses power while it runs processes.
 
+pub(crate) mod batch;
+
 use anyhow::{ensure, Context, Result};
 
 use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::support::counting::{self, finished};
 
-/// The surrogate of a lost body exits with status 245, a job with `--restart exec` runs again, and
+/// The parent of a lost process sees it killed, a job with `--restart exec` runs again, and
 /// other jobs are unaffected. A placed program runs again unless it has written to a pipe.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let placed = start_placed(cluster)?;
@@ -29,7 +31,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     check_placed(cluster, placed)?;
     cluster.ended(1, job, SOON)?;
     let status = cluster.sh(1, "cat /home/user/body.status")?;
-    ensure!(status == "245", "the shell's wait saw status {status}, not 245");
+    ensure!(status == "137", "the shell's wait saw status {status}, not 137");
     cluster.event(1, "node-lost", &id)?.context("no event says that the process was lost")?;
     let moved = eventually("the job to run again elsewhere", SOON, || {
         Ok(cluster.processes(1)?.into_iter().find(|p| p.job == again))
@@ -64,7 +66,7 @@ fn check_placed(cluster: &Cluster, job: u32) -> Result<()> {
     in_piped(cluster, "touch go")?;
     cluster.ended(1, job, SOON)?;
     let piped = in_piped(cluster, "echo $(sort said.1), $(sort -u ends.1)")?;
-    ensure!(piped == "1 2 3 4 5 6, 0 245", "through pipes, and their ends: {piped}");
+    ensure!(piped == "1 2 3 4 5 6, 0 137", "through pipes, and their ends: {piped}");
     let warned = in_piped(cluster, "test $(wc -l <said.2) -gt 6 && sort -u ends.2 && rm -r $PWD")?;
     ensure!(warned == "0", "those that warned ended with {warned}");
     Ok(())

@@ -209,6 +209,7 @@ const ORDER: &[&[Scenario]] = &[
         long("upgrade-results", upgrade::results::run).prepared_by(upgrade::build_release),
         long("upgrade-without-log", upgrade::without_log).prepared_by(upgrade::build_release),
         long("node-killed", node_killed::run),
+        long("node-killed-batch", node_killed::batch::run),
         quick("build-node-killed", build::node_killed),
     ],
 ];

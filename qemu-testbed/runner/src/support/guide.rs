@@ -20,6 +20,7 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     ("apt install postgresql-17", r#"unpack_on(cluster, node, "postgresql-17")"#),
     ("apt install ./clusterctl_*.deb", "dpkg --purge holond"),
     ("clusterctl key add --store", r#""vault", "--store "#),
+    ("clusterctl run --accept-loss", "--restart exec --accept-loss"),
     ("clusterctl run -d --may-leave --name", "--may-leave --cwd"),
     ("clusterctl service apply -f /usr/share/holon/services/postgresql.toml", "--env POSTGRES_"),
     ("psql -h 192.0.2.7 -U postgres", "-h {ADDRESS} -U postgres"),

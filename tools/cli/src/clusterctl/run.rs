@@ -101,6 +101,12 @@ pub struct RunArgs {
     /// When to start the job again [default: never, or always with --file]
     #[arg(long, value_enum, help_heading = MOVING)]
     pub restart: Option<RestartArg>,
+    /// Keep the command's exit status although the job has lost another process with a node
+    ///
+    /// Otherwise 245 replaces status 0, and --restart exec runs the job again. Use this for a
+    /// program that repeats the work of a killed process itself.
+    #[arg(long, help_heading = MOVING)]
+    pub accept_loss: bool,
     /// Save the job at this interval (for example 5m), so that it survives the loss of any one node
     ///
     /// The job continues from its last checkpoint, with its files as they were then. This implies

@@ -111,6 +111,9 @@ pub(crate) struct JobRecord {
     /// Whether its tools count the CPUs of one node, even if it is balanced.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) node_cpus: bool,
+    /// Whether it keeps its status although it has lost a process. It does on an older home too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) accepts_loss: bool,
     /// Whether all nodes knew of shared scopes when it was started. Programs remember the path of
     /// their cgroup, which therefore has to be the same on every node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -241,6 +244,8 @@ impl JobRecord {
             output: self.has_log.then(|| log_path(self.job).display().to_string()),
             output_dropped: self.output_dropped,
             oom_kills: self.oom_kills().iter().map(|(_, count)| count).sum(),
+            lost: self.lost().cloned(),
+            accept_loss: self.accepts_loss,
             name: self.name.clone(),
             resources: self.resources,
             portable: self.is_portable(),
@@ -311,6 +316,7 @@ pub(crate) mod tests {
             login_uid: None,
             is_login: false,
             node_cpus: false,
+            accepts_loss: false,
             may_share_scope: false,
             cpu: cpu::CpuNeeds::default(),
             reset_connections: false,

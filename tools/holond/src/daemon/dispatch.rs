@@ -9,13 +9,14 @@ use crate::cluster::listener::{Listener, Superseded};
 use crate::cluster::peers;
 use crate::cluster::record::JobRecord;
 use crate::host::tasks;
-use crate::job::lifecycle::{adopt, end, failure, restart};
+use crate::job::lifecycle::loss::{self as lost_work, orphans};
+use crate::job::lifecycle::{adopt, end, failure};
 use crate::job::namespaces;
 use crate::kernel::event::{Down, Event};
 use crate::kernel::Device;
 use crate::migrate::tree;
 use crate::swap::{loss, monitor};
-use holon_api::rows::EventRow;
+use holon_api::rows::{EventRow, LossCause};
 use holon_uapi::proc as uapi;
 use sched_migrate::guard;
 use std::sync::Arc;
@@ -26,16 +27,9 @@ const READ_LEN: usize = 256 << 10;
 pub(crate) fn read_events(daemon: &Arc<Daemon>, device: &Device) {
     let mut buffer = vec![0; READ_LEN];
     loop {
-        match device.read_events(&mut buffer) {
-            Ok(events) => {
-                for event in events {
-                    on_event(daemon, event);
-                }
-            }
-            Err(error) => {
-                log::error!("cannot read events from /dev/holon: {error}; exiting");
-                std::process::exit(1);
-            }
+        if let Err(error) = device.handle_events(&mut buffer, |event| on_event(daemon, event)) {
+            log::error!("cannot read events from /dev/holon: {error}; exiting");
+            std::process::exit(1);
         }
     }
 }
@@ -55,16 +49,30 @@ pub(crate) fn on_event(daemon: &Arc<Daemon>, event: Event) {
             let daemon = daemon.clone();
             tasks::spawn(move || namespaces::restore(&daemon.jobs, &restore));
         }
-        Event::Migrated(migrated) => tree::on_migrated(&daemon.migrator, migrated),
+        Event::Migrated(migrated) => {
+            lost_work::note_departure(&daemon.jobs, migrated.job);
+            tree::on_migrated(&daemon.migrator, migrated);
+        }
         Event::Process(process, object) => on_process(daemon, &process, object),
         Event::CpuWait => daemon.cpus.review(),
         Event::PageLost(lost) => {
+            if let Some(process) =
+                lost.access.as_ref().filter(|it| it.is_own).and_then(|it| it.process)
+            {
+                lost_work::note(&daemon.jobs, process, lost.slot, LossCause::Memory);
+            }
             let daemon = daemon.clone();
             tasks::spawn(move || monitor::on_lost(&daemon.swap, &lost));
         }
         Event::Lost => {
             log::warn!("the module's event queue overflowed; resynchronizing with the other nodes");
             resync_peers(daemon);
+            daemon
+                .jobs
+                .inits
+                .jobs()
+                .into_iter()
+                .for_each(|job| lost_work::catch_up(&daemon.jobs, job));
             peers::exchange_all(&daemon.cluster);
         }
     }
@@ -90,21 +98,30 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess, object: Option<Stri
     let other = Some(daemon.node.config.name(event.slot));
     if matches!(event.what, uapi::PEV_PLACED | uapi::PEV_PLACED_AGAIN) {
         daemon.jobs.note_activity();
+        lost_work::note_departure(&daemon.jobs, event.job);
     }
     let (kind, from, to) = match event.what {
         // The surrogate reports the ordinary exit of a body, so it needs no event.
-        uapi::PEV_EXITED => return daemon.balance.guest_exited(process),
+        uapi::PEV_EXITED => {
+            orphans::review(&daemon.jobs, event.job);
+            return daemon.balance.guest_exited(process);
+        }
         uapi::PEV_FROZEN => return daemon.transfers.on_frozen(event.job),
         uapi::PEV_FIRST_LISTED => return placement::prepare_all(&daemon.placement, event.job),
         uapi::PEV_WANTS_ROOM => {
             return placement::targets_wanted(&daemon.placement, event.job, event.detail != 0);
         }
         uapi::PEV_NODE_LOST => {
-            daemon.jobs.lost().insert((event.job, process.pid));
-            restart::on_partial_loss(&daemon.jobs, event.job);
+            lost_work::note(&daemon.jobs, process, Some(event.slot), LossCause::Node);
             (holon_api::EventKind::NodeLost, other, None)
         }
-        uapi::PEV_ORIGIN_LOST => (holon_api::EventKind::OriginLost, other, None),
+        uapi::PEV_ORIGIN_LOST => {
+            // The origin of a placed program repeats or reports it, or was lost with its parent.
+            if event.detail == 0 {
+                lost_work::note(&daemon.jobs, process, Some(event.slot), LossCause::Node);
+            }
+            (holon_api::EventKind::OriginLost, other, None)
+        }
         uapi::PEV_PLACED => (holon_api::EventKind::Placed, None, other),
         uapi::PEV_PLACED_AGAIN => (holon_api::EventKind::PlacedAgain, None, other),
         uapi::PEV_MAPPING_REFUSED => (holon_api::EventKind::MappingRefused, other, None),
@@ -145,6 +162,7 @@ fn on_peer_down(daemon: &Arc<Daemon>, slot: u32, reason: Down) {
     if peers::on_peer_down(&daemon.cluster, slot, reason) {
         reattach::on_peer_down(&daemon.jobs, slot);
         failure::on_peer_down(&daemon.jobs, slot);
+        orphans::on_peer_down(&daemon.jobs, slot);
         if !matches!(reason, Down::Left) {
             daemon.balance.node_lost(slot);
             placement::node_lost(&daemon.placement, slot);

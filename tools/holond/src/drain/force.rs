@@ -3,7 +3,7 @@
 use super::homes::{outcome, LOOK_TIME};
 use super::observer::Observer;
 use crate::cluster::record::JobRecord;
-use crate::job::lifecycle::end;
+use crate::job::lifecycle::{end, loss};
 use crate::job::requests::SignalJob;
 use crate::job::Jobs;
 use crate::rpc::QUERY_TIME;
@@ -76,6 +76,7 @@ fn stop(jobs: &Arc<Jobs>, record: &JobRecord, signal: i32, name: &str) -> String
             format!("sent {name}")
         }
         _ => {
+            loss::note_forced_drain(jobs, job);
             signal_surrogates(jobs, job, signal);
             match end::signal(jobs, job, signal) {
                 Ok(_) => format!("sent {name} to its processes on this node"),

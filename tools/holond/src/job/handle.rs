@@ -2,7 +2,7 @@
 
 use super::address::recovery;
 use super::inits::Inits;
-use super::lifecycle::{exec, fence, lost_memory, rivals};
+use super::lifecycle::{exec, fence, loss, lost_memory, rivals};
 use super::stdio::session::Sessions;
 use super::stdio::streams::Restartables;
 use super::supervisor::Supervisor;
@@ -38,7 +38,7 @@ pub(crate) struct Jobs {
     supervisor: OnceLock<Arc<dyn Supervisor>>,
     pub(super) fences: fence::Fences,
     pub(super) address_holds: recovery::Holds,
-    pub(super) lost: Mutex<BTreeSet<(u32, u32)>>,
+    pub(super) losses: loss::Watch,
     pub(super) trimmed: Mutex<HashMap<u32, u64>>,
     pub(super) unaccepted: Mutex<BTreeSet<u32>>,
     /// For how many more ticks the loads of all nodes are polled.
@@ -67,7 +67,7 @@ impl Jobs {
             supervisor: OnceLock::new(),
             fences: Default::default(),
             address_holds: recovery::Holds::default(),
-            lost: Mutex::default(),
+            losses: loss::Watch::default(),
             trimmed: Mutex::default(),
             unaccepted: Mutex::default(),
             active_ticks: AtomicU32::default(),
@@ -86,11 +86,6 @@ impl Jobs {
 
     pub(super) fn supervisor(&self) -> &dyn Supervisor {
         &**self.supervisor.get().expect("the supervisor is set at startup")
-    }
-
-    /// The job and PID of each process whose body was lost with its node.
-    pub(crate) fn lost(&self) -> MutexGuard<'_, BTreeSet<(u32, u32)>> {
-        self.lost.lock()
     }
 
     /// The restartable jobs whose home is to move, while no majority has stored that. Other nodes

@@ -36,6 +36,11 @@ fn exit_path(instance: Instance) -> PathBuf {
     PathBuf::from(DIR).join(format!("{instance}.exit"))
 }
 
+/// The file with the losses that a job's home has yet to learn of.
+pub(super) fn losses_path(instance: Instance) -> PathBuf {
+    PathBuf::from(DIR).join(format!("{instance}.lost"))
+}
+
 /// Saves the exit status of a job's first process for the next daemon, because the init reports it
 /// only once.
 pub(crate) fn note_exit(instance: Instance, pid: u32, status: i32) {
@@ -283,6 +288,7 @@ pub(crate) fn forget_files(instance: Instance) {
     let _ = fs::remove_file(socket_path(instance));
     let _ = fs::remove_file(pid_path(instance));
     let _ = fs::remove_file(exit_path(instance));
+    let _ = fs::remove_file(losses_path(instance));
     // This fails while a process is still exiting, and `cgroup::shared::tidy` tries again later.
     let _ = cgroup::remove(instance);
 }

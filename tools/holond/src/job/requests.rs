@@ -1,6 +1,6 @@
 //! The requests about the processes and namespaces of jobs, and their handlers.
 
-use super::lifecycle::{end, failure, lost_memory, oom, restart};
+use super::lifecycle::{end, failure, loss, lost_memory, oom, restart};
 use super::logs::reader::{self, Chunk, Cursor};
 use super::stdio::session::{deliver, SessionOutput};
 use super::{inventory, lent, namespaces, pids, Jobs};
@@ -9,7 +9,7 @@ use crate::cluster::requests::{ForgetJob, TakeOver};
 use crate::host::cgroup::Instance;
 use crate::host::clock::Clocks;
 use crate::rpc::request;
-use holon_api::rows::{ProcessRow, Remaining};
+use holon_api::rows::{LostProcess, ProcessRow, Remaining};
 use holon_api::{ApiError, Code, ProcessId};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -101,7 +101,7 @@ pub(crate) struct SignalJob {
 }
 request!(SignalJob => bool);
 
-/// Asks whether a job has processes on the receiver.
+/// Asks whether a job has processes on the receiver, or losses that its home has yet to learn of.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct HasProcesses {
     pub(crate) job: u32,
@@ -120,8 +120,27 @@ request!(HasLostMemory => bool);
 pub(crate) struct ReportLoss {
     pub(crate) job: u32,
     pub(crate) run: u32,
+    /// Release 0.3.0 neither sends nor reads this, and acts only with periodic checkpoints.
+    #[serde(default)]
+    pub(crate) processes: Vec<LostProcess>,
 }
 request!(ReportLoss => ());
+
+/// Tells a job's home which orphans this run has on the sender.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReportOrphans {
+    pub(crate) job: u32,
+    pub(crate) run: u32,
+    pub(crate) pids: Vec<u32>,
+}
+request!(ReportOrphans => ());
+
+/// Has the receiver send any outstanding [`ReportLoss`] and [`ReportOrphans`] before it replies.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CollectLosses {
+    pub(crate) job: u32,
+}
+request!(CollectLosses => ());
 
 /// Marks a killed job without processes as ended.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -195,6 +214,24 @@ fn mark_killed(jobs: &Arc<Jobs>, job: u32) -> Result<(), ApiError> {
         .fix(format!("see `clusterctl job show {job}` when `clusterctl status` shows a quorum")))
 }
 
+fn register_losses(jobs: &Arc<Jobs>) {
+    let handlers = &jobs.cluster.handlers;
+    handlers.add(jobs, |jobs, request: ReportLoss, _| {
+        loss::record(jobs, request);
+        Ok(())
+    });
+    handlers.add(jobs, |jobs, request: ReportOrphans, envelope| {
+        loss::orphans::record(jobs, envelope.from, request);
+        Ok(())
+    });
+    handlers.add(jobs, |jobs, CollectLosses { job }, _| {
+        if jobs.inits.get(job).is_some() {
+            loss::report(jobs, job);
+        }
+        Ok(())
+    });
+}
+
 /// Registers the request handlers of this module.
 pub(crate) fn register(jobs: &Arc<Jobs>) {
     let handlers = &jobs.cluster.handlers;
@@ -224,21 +261,12 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     handlers.add(jobs, |jobs, HasProcesses { job }, _| {
         // The job may end with this reply, and its cgroup's counters with it.
         oom::report(jobs, job);
-        Ok(jobs.inits.get(job).is_some_and(|init| !init.is_empty()))
+        Ok(jobs.inits.get(job).is_some_and(|init| !init.is_empty() || !loss::report(jobs, job)))
     });
     handlers
         .add(jobs, |jobs, HasLostMemory { process }, _| Ok(lost_memory::is_victim(jobs, process)));
     handlers.add(jobs, |jobs, MarkKilled { job }, _| mark_killed(jobs, job));
-    handlers.add(jobs, |jobs, ReportLoss { job, run }, _| {
-        if jobs
-            .cluster
-            .job(job)
-            .is_some_and(|it| (it.home, it.restarts()) == (jobs.node.own(), run))
-        {
-            restart::on_partial_loss(jobs, job);
-        }
-        Ok(())
-    });
+    register_losses(jobs);
     handlers.add(jobs, |jobs, OomKilled { job, count }, envelope| {
         oom::record(jobs, job, envelope.from, count);
         Ok(())
@@ -257,6 +285,8 @@ pub(crate) fn register(jobs: &Arc<Jobs>) {
     });
     handlers.add(jobs, |jobs, CountRemaining, _| inventory::left(jobs));
     handlers.add(jobs, |jobs, RemoveIdleInits, _| {
+        // Otherwise a home could take an orphan that has just left for lost.
+        jobs.inits.jobs().into_iter().for_each(|job| _ = loss::report(jobs, job));
         inventory::tidy(jobs);
         Ok(())
     });

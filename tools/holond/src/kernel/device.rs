@@ -8,12 +8,14 @@ use anyhow::{bail, Context, Result};
 use holon_api::id::SLOTS_MAX;
 use holon_uapi::base as uapi;
 use nix::errno::Errno;
-use parking_lot::Mutex;
+use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::time::{Duration, Instant};
 use zerocopy::FromZeros;
 
 const PATH: &str = "/dev/holon";
@@ -26,7 +28,10 @@ const BUSY_WAIT_MS: u64 = 10;
 /// An open file of `/dev/holon`.
 pub(crate) struct Device {
     file: File,
+    /// The start of an event. Its lock is held while events are read and handled.
     unread: Mutex<Vec<u8>>,
+    /// Notified when the module has no further events.
+    all_handled: Condvar,
 }
 
 pub(super) fn name_field<const N: usize>(name: &str) -> [u8; N] {
@@ -58,14 +63,14 @@ impl Device {
     pub(crate) fn open() -> Result<Self> {
         let file = OpenOptions::new().read(true).write(true).open(PATH);
         let file = file.with_context(|| format!("cannot open {PATH}"))?;
-        let device = Self { file, unread: Mutex::default() };
+        let device = Self { file, unread: Mutex::default(), all_handled: Condvar::new() };
         device.check_version()?;
         Ok(device)
     }
 
     /// Takes a device file that this process was started with.
     pub(crate) fn from_fd(fd: std::os::fd::OwnedFd) -> Self {
-        Self { file: fd.into(), unread: Mutex::default() }
+        Self { file: fd.into(), unread: Mutex::default(), all_handled: Condvar::new() }
     }
 
     /// The module's version, which peers compare.
@@ -192,19 +197,44 @@ impl Device {
         Ok(absent.map(|peer| (peer.slot, peer.incarnation)).collect())
     }
 
-    /// Waits for the next events.
-    pub(crate) fn read_events(&self, buffer: &mut [u8]) -> std::io::Result<Vec<Event>> {
-        let got = loop {
-            match (&self.file).read(buffer) {
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                other => break other?,
-            }
-        };
+    /// Waits for the next events, and passes them to `handle`. Only one thread may do this.
+    pub(crate) fn handle_events(
+        &self,
+        buffer: &mut [u8],
+        handle: impl FnMut(Event),
+    ) -> std::io::Result<()> {
         let mut unread = self.unread.lock();
+        if !self.has_events(PollTimeout::ZERO)? {
+            self.all_handled.notify_all();
+            MutexGuard::unlocked(&mut unread, || self.has_events(PollTimeout::NONE))?;
+        }
+        let got = match (&self.file).read(buffer) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => 0,
+            other => other?,
+        };
         unread.extend_from_slice(&buffer[..got]);
         let (events, used) = event::decode(&unread);
         unread.drain(..used);
-        Ok(events)
+        events.into_iter().for_each(handle);
+        Ok(())
+    }
+
+    /// Waits until every event that the module has queued by now has been handled. Returns `false`
+    /// if that takes longer than `time`.
+    pub(crate) fn await_handled(&self, time: Duration) -> bool {
+        let end = Instant::now() + time;
+        let Some(mut unread) = self.unread.try_lock_until(end) else { return false };
+        self.has_events(PollTimeout::ZERO) == Ok(false)
+            || !self.all_handled.wait_until(&mut unread, end).timed_out()
+    }
+
+    fn has_events(&self, timeout: PollTimeout) -> nix::Result<bool> {
+        loop {
+            match poll(&mut [PollFd::new(self.file.as_fd(), PollFlags::POLLIN)], timeout) {
+                Err(Errno::EINTR) => {}
+                ready => return ready.map(|count| count != 0),
+            }
+        }
     }
 }
 
@@ -219,7 +249,7 @@ impl Device {
                 Ok(_) => return Ok(()),
                 // The queue is full or memory is short. No event announces room, so poll.
                 Err(Errno::EAGAIN | Errno::EBUSY | Errno::ENOBUFS | Errno::ENOMEM) => {
-                    std::thread::sleep(std::time::Duration::from_millis(BUSY_WAIT_MS));
+                    std::thread::sleep(Duration::from_millis(BUSY_WAIT_MS));
                 }
                 Err(Errno::EINTR) => {}
                 Err(errno) => return Err(errno.into()),

@@ -2,7 +2,7 @@
 
 use super::blast::Named;
 use super::{loss, scope, Swap};
-use crate::job::lifecycle::{lost_memory, restart};
+use crate::job::lifecycle::lost_memory;
 use crate::kernel::event::Lost;
 use crate::kernel::Device;
 use parking_lot::{Mutex, MutexGuard};
@@ -83,7 +83,6 @@ pub(crate) fn on_lost(swap: &Swap, lost: &Lost) {
     };
     if let Some(process) = access.process.filter(|_| access.is_own) {
         lost_memory::record(&swap.jobs, process);
-        restart::on_partial_loss(&swap.jobs, process.job);
     }
     {
         let mut inner = swap.memory.inner();

@@ -152,7 +152,7 @@ fn killed(cluster: &mut Cluster) -> Result<()> {
     cluster.instance_again()?.kill(victim)?;
     let said = job.says(":>go; rm -f hold", "ok")?;
     let count = |prefix: &str| said.lines().filter(|line| line.starts_with(prefix)).count();
-    ensure!(count(&format!("{name} status 245")) == 1, "{name} did not end with 245: {said}");
+    ensure!(count(&format!("{name} status 137")) == 1, "{name} was not seen as killed: {said}");
     ensure!(count(&format!("mark {name} ")) == 1, "{name} did not start exactly once: {said}");
     drop(job);
     cluster.start(victim)?;

@@ -359,7 +359,7 @@ fn a_job_whose_last_process_was_lost_does_not_end() {
         it.checkpoints.surviving_run = Some(0);
     });
     nodes.store(b"1").expect("stored");
-    nodes.all[0].jobs.lost().insert((JOB, 18));
+    nodes.change_everywhere(|it| assert!(it.note(Event::ProcessesLost(vec![Default::default()]))));
     end::finish_if_empty(&nodes.all[0].jobs, JOB);
     let job = nodes.job(0);
     assert!(job.state() != JobState::Ended && job.checkpoints.emptied_run.is_none());

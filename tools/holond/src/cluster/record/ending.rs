@@ -61,6 +61,9 @@ impl JobRecord {
         if self.can_be_revived() {
             notes.push(format!("`clusterctl restore {}` tries its last checkpoint", self.job));
         }
+        // The losses of a login may be days old, and those of other sessions.
+        let lost = self.lost().filter(|_| !self.is_login || self.has_lost(self.main_pid()));
+        notes.extend(lost.iter().flat_map(|it| it.describe()).map(|it| format!("it {it}")));
         // The copies of a finishing job are still in use.
         notes.extend(self.results_note().filter(|_| self.state().is_over()));
         let log_error = self.ending().log_error.as_ref();

@@ -12,14 +12,19 @@
 //! The fields of [`Life`] change only here: by [`JobRecord::apply`], and when a record is revised
 //! or copied for its next run.
 
+mod losses;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use losses::NAMED_MAX;
 
 use super::checkpoints::{Restored, Stored};
 use super::ending::Ending;
 use super::JobRecord;
 use holon_api::request::Restart;
+use holon_api::rows::LostProcess;
 use holon_api::EXIT_NODE_LOST;
+use losses::Losses;
 use serde::{Deserialize, Serialize};
 
 /// The exit status of a command that was killed.
@@ -89,6 +94,8 @@ pub(crate) struct Fields {
     pub(crate) ending: Ending,
     #[serde(default)]
     pub(crate) oom_kills: Vec<(u32, u64)>,
+    #[serde(default, skip_serializing_if = "Losses::is_empty")]
+    losses: Losses,
 }
 
 /// Something that has happened to a run. A status is an exit status, or 128+n for a signal.
@@ -146,6 +153,10 @@ pub(crate) enum Event {
     LogFailed(String),
     /// The OOM killer has killed `count` of its processes so far on the node in `slot`.
     OomKilled { slot: u32, count: u64 },
+    /// It has lost these processes, or their memory, and nothing repeats their work.
+    ProcessesLost(Vec<LostProcess>),
+    /// These are now its processes on another node whose loss no module would report.
+    Orphans { node: String, pids: Vec<u32> },
 }
 
 /// What a node has to do after an event, besides replicating the record.
@@ -153,6 +164,8 @@ pub(crate) enum Event {
 pub(crate) enum Effect {
     /// Kill the run's processes, before any other node can see the record and restart the job.
     Kill,
+    /// Go back to the last checkpoint, because the next one would preserve a loss.
+    RollBack,
     /// Write the record to the disk, because a restarted daemon could not reconstruct it.
     Store,
     /// Remove what is left of the run on all nodes.
@@ -279,6 +292,12 @@ impl JobRecord {
             Event::SyncFailed(_) => true,
             Event::LogFailed(_) => self.ending().log_error.is_none(),
             Event::OomKilled { slot, count } => !self.oom_kills().contains(&(slot, count)),
+            Event::ProcessesLost(ref all) => {
+                !state.is_over() && all.iter().any(|it| self.is_new_loss(it))
+            }
+            Event::Orphans { ref node, ref pids } => {
+                !state.is_over() && !self.has_orphans(node, pids)
+            }
         }
     }
 
@@ -289,7 +308,14 @@ impl JobRecord {
                 (life.state, life.main_pid, life.status) = (JobState::Running, pid, None);
             }
             Event::Exited { status, survives, .. } => return self.exit(status, survives),
+            // Only a loss leads to a restart, and that has not repeated the work.
+            Event::RestartFailed { status: 0 } => return self.exit(EXIT_NODE_LOST, false),
             Event::RestartFailed { status } => return self.exit(status, false),
+            Event::ProcessesLost(processes) => return self.add_losses(processes),
+            Event::Orphans { node, pids } => {
+                self.set_orphans(node, pids);
+                return &[Effect::Store];
+            }
             Event::Finished => return self.end(JobState::Ended),
             Event::Terminated { status } => {
                 life.status.get_or_insert(status);
@@ -314,7 +340,9 @@ impl JobRecord {
             Event::Replacing { .. } => {
                 (life.state, life.main_pid, life.status) = (JobState::Starting, 0, None);
             }
-            Event::Respawning => life.restarts += 1,
+            Event::Respawning => {
+                (life.restarts, life.losses) = (life.restarts + 1, Losses::default())
+            }
             Event::Stopping { status } => {
                 (life.state, life.main_pid) = (JobState::Starting, 0);
                 life.status = status.or(life.status);
@@ -333,12 +361,7 @@ impl JobRecord {
                 life.restarts += 1;
                 (self.moves, self.moved_in_run) = (self.moves + 1, life.restarts);
             }
-            Event::MoveClosed => {
-                // The target may have stored a record of this run, which has to be superseded.
-                (life.state, life.restarts) = (JobState::Fenced, life.restarts + 1);
-                life.revision = life.revision.saturating_add(REVISION_LEAD);
-                self.cancel_move();
-            }
+            Event::MoveClosed => self.close_move(),
             Event::Confirmed => life.ending.unconfirmed_run = None,
             Event::SyncFailed(why) => life.ending.sync_error = Some((life.restarts, why)),
             Event::LogFailed(why) => life.ending.log_error = Some(why),
@@ -350,8 +373,17 @@ impl JobRecord {
         &[]
     }
 
+    fn close_move(&mut self) {
+        let life = &mut self.life.0;
+        // The target may have stored a record of the next run, which has to be superseded.
+        (life.state, life.restarts) = (JobState::Fenced, life.restarts + 1);
+        life.revision = life.revision.saturating_add(REVISION_LEAD);
+        self.cancel_move();
+    }
+
     fn exit(&mut self, status: i32, survives: bool) -> Effects {
         (self.life.0.state, self.life.0.status) = (JobState::Finishing, Some(status));
+        self.withhold_success();
         self.checkpoints.surviving_run = survives.then_some(self.restarts());
         if self.has_exited_for_good() {
             self.require_confirmation();
@@ -466,6 +498,7 @@ impl JobRecord {
         let restored = Restored { run, number: last.number, log_len: last.log_len };
         (next.checkpoints.restored, next.checkpoints.last) = (Some(restored), Some(last));
         next.checkpoints.final_log = None;
+        next.life.0.losses = self.losses_after_restore(&next);
         next
     }
 }

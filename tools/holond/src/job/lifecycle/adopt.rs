@@ -1,7 +1,7 @@
 //! Recovery after a daemon restart: reconnects to the surviving job inits, and marks the jobs
 //! without one as lost.
 
-use super::{end, start};
+use super::{end, loss, start};
 use crate::cluster::record::life::{Event, CURRENT_RUN};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, UpdateJobs};
@@ -103,6 +103,7 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
                 // The previous daemon may have stored the record and then died.
                 confirm_arrival(jobs, &init);
             }
+            loss::catch_up(jobs, job);
             let jobs = jobs.clone();
             match record.state() {
                 _ if record.home != jobs.node.own() || record.moving_to.is_some() => {}

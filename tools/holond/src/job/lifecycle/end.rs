@@ -7,7 +7,7 @@ mod report;
 pub(crate) use report::await_outcome;
 
 use super::restart::{self, Outcome};
-use super::{adopt, exec, failure, fence, lost_memory, oom, periodic};
+use super::{adopt, exec, failure, fence, loss, lost_memory, oom, periodic};
 use crate::cluster::failover::takeover;
 use crate::cluster::record::life::{Effect, Effects, Event, CURRENT_RUN, KILLED};
 use crate::cluster::record::{JobRecord, JobState};
@@ -36,6 +36,11 @@ pub(crate) fn status_code(status: i32) -> i32 {
     }
 }
 
+/// Whether a wait status is that of a killed process, which is also that of a lost one.
+pub(super) fn is_kill(status: i32) -> bool {
+    libc::WIFSIGNALED(status) && libc::WTERMSIG(status) == libc::SIGKILL
+}
+
 /// Handles an event from a job's init on this node.
 pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent) {
     let job = init.instance.job;
@@ -59,7 +64,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
             // the move handles the noted exit if it has not, and reads it under the same lock.
             if state.jobs.get(job).is_some_and(|record| record.moving_to.is_none()) {
                 drop(state);
-                // This may wait for the module to report a lost node, so use another thread.
+                // This may wait for other nodes to report their losses, so use another thread.
                 let jobs = jobs.clone();
                 tasks::spawn(move || main_ended(&jobs, job, pid, status));
             }
@@ -69,6 +74,9 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
             jobs.sessions.of_job(job).iter().for_each(|session| session.note_stop(jobs, signal));
         }
         InitEvent::Count => {
+            if init.is_empty() {
+                loss::orphans::review(jobs, job);
+            }
             let is_finishing = |r: JobRecord| r.state() == JobState::Finishing;
             if jobs.cluster.job(job).is_some_and(is_finishing) {
                 let jobs = jobs.clone();
@@ -82,13 +90,15 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
 /// Handles the exit of a job's first process. One exit can be reported twice, by a restarted daemon
 /// or by the end of a failed move of the home, and only one of the calls then has an effect.
 pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
-    let code = status_code(status);
-    if let Some(record) = jobs.cluster.job(job).filter(JobRecord::is_service) {
+    loss::collect(jobs, job);
+    let Some(record) = jobs.cluster.job(job) else { return };
+    let lost = is_kill(status) && record.has_lost(pid);
+    let code = if lost { holon_api::EXIT_NODE_LOST } else { status_code(status) };
+    if record.is_service() {
         return jobs.supervisor().on_exit(&record, pid, code);
     }
-    let lost = code == holon_api::EXIT_NODE_LOST && failure::was_lost(jobs, job, pid);
     let is_victim = lost
-        || restart::knows_partial_loss(jobs, job)
+        || restart::has_work_to_repeat(&record, status)
         || lost_memory::needs_restart(jobs, ProcessId { job, pid }, status);
     let restart = if is_victim { restart::attempt(jobs, job, pid) } else { Outcome::Declined };
     if restart == Outcome::Handled {
@@ -115,14 +125,12 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     if !handle(jobs, (job, CURRENT_RUN), event, None) {
         return;
     }
-    let note =
-        lost.then(|| "the node that was running it failed".to_owned()).or(out_of_memory.flatten());
     if let Some(session) = jobs.sessions.of_job(job) {
         // Its client is to learn of the write-back, unless that has to wait for other processes.
         if jobs.cluster.job(job).is_some_and(|it| it.has_copies()) && !has_processes(jobs, job) {
             finish_if_empty(jobs, job);
         }
-        session.finish(jobs, code, note);
+        session.finish(jobs, code, out_of_memory.flatten());
     }
     finish_if_empty(jobs, job);
 }
@@ -163,13 +171,15 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
         }
         oom::report(jobs, job);
         // A node that does not reply is asked again at the next tick.
-        !may_run_elsewhere(jobs, job)
+        loss::report(jobs, job) && !may_run_elsewhere(jobs, job)
     };
     if !init.as_ref().map_or_else(is_empty, |init| init.admission.close_if(is_empty)) {
         return;
     }
-    if restart::has_partial_loss(jobs, &record) {
-        return restart::on_partial_loss(jobs, job);
+    // A node that still has the job has reported the exits of its orphans by now.
+    loss::orphans::lose(jobs, job, |_| true);
+    if let Some(now) = jobs.cluster.job(job).filter(|it| restart::needs_rollback(jobs, it)) {
+        return restart::roll_back(jobs, &now);
     }
     if !is_durable(jobs, &record) {
         return;
@@ -262,11 +272,11 @@ fn perform(jobs: &Arc<Jobs>, record: &JobRecord, effects: Effects, mut reason: O
     for effect in effects {
         match effect {
             Effect::Kill => kill_all(&cgroup::instances_of(job, restarts)),
+            Effect::RollBack => restart::roll_back(jobs, record),
             Effect::Store => store::write(&jobs.cluster),
             Effect::CleanUp => {
                 held::release_stopped(jobs, record);
                 forget_logged(jobs, job, restarts);
-                jobs.lost().retain(|(of, _)| *of != job);
                 jobs.cluster.broadcast(ForgetJob { job, restarts });
             }
             Effect::Confirm => _ = report::confirm(jobs, job, reason.take()),
@@ -303,8 +313,6 @@ fn forget_if(
         let is_old = slot.get().is_some_and(|init| init.instance.restarts <= upto);
         if is_old {
             slot.set(None);
-            // The job may return to this node, and must not be taken for damaged then.
-            jobs.lost().retain(|(of, _)| *of != job);
             exec::job_killed(jobs, job);
         }
         // systemd removes the cgroup of an init that has exited, but not its files.
@@ -313,6 +321,7 @@ fn forget_if(
         let is_free = slot.get().is_none();
         if is_free {
             jobs.restartables.drop_job(job);
+            loss::forget(jobs, job);
         }
         if !is_old && old.is_empty() {
             return Ok(());

@@ -1,8 +1,8 @@
 //! `clusterctl job exec`: starts another command in a job's namespaces on its home.
 
-use super::end;
 use super::start::{self, Started};
-use crate::cluster::record::JobState;
+use super::{end, loss};
+use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
 use crate::host::{rights, tasks};
 use crate::job::carried::STUB_OWNER;
@@ -11,7 +11,8 @@ use crate::job::stdio::{self, Stdio};
 use crate::job::Jobs;
 use holon_api::arg::Arg;
 use holon_api::request::RunSpec;
-use holon_api::{ApiError, Code, ProcessId};
+use holon_api::rows::LossRow;
+use holon_api::{ApiError, Code, ProcessId, EXIT_NODE_LOST};
 use nix::errno::Errno;
 use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag};
 use nix::sys::stat::fstat;
@@ -27,13 +28,24 @@ pub(crate) struct Execs(Mutex<Table>);
 
 #[derive(Default)]
 struct Table {
-    /// The session of each running command.
-    running: HashMap<ProcessId, Arc<Session>>,
+    running: HashMap<ProcessId, Command>,
     /// How many commands are being started.
     starting: usize,
     /// The exits that were reported meanwhile. One may be that of a command whose PID is not known
     /// yet.
     early: HashMap<ProcessId, i32>,
+}
+
+struct Command {
+    session: Arc<Session>,
+    /// What the job had lost before the command began.
+    lost_before: LossRow,
+}
+
+impl Command {
+    fn new(session: &Arc<Session>, record: &JobRecord) -> Self {
+        Self { session: session.clone(), lost_before: record.lost().cloned().unwrap_or_default() }
+    }
 }
 
 impl Execs {
@@ -48,7 +60,11 @@ impl Execs {
 
     /// The command of a session, while it runs.
     pub(crate) fn process_of(&self, session: u64) -> Option<ProcessId> {
-        self.table().running.iter().find(|(_, it)| it.id == session).map(|(process, _)| *process)
+        self.table()
+            .running
+            .iter()
+            .find(|(_, it)| it.session.id == session)
+            .map(|(process, _)| *process)
     }
 }
 
@@ -112,11 +128,12 @@ pub(crate) fn start(
     let raw: Vec<_> = command.iter().map(AsRawFd::as_raw_fd).collect();
     let spawned =
         start::spawn(jobs, &init, &spec, &account, &raw).map(|pid| ProcessId { job, pid });
+    let running = Command::new(&session, &record);
     let mut table = jobs.execs.table();
     table.starting -= 1;
     match spawned.as_ref().map(|process| (process, table.early.remove(process))) {
-        Ok((_, Some(status))) => finish(jobs, session.clone(), end::status_code(status), None),
-        Ok((process, None)) => drop(table.running.insert(*process, session.clone())),
+        Ok((process, Some(status))) => finish(jobs, running, *process, status),
+        Ok((process, None)) => drop(table.running.insert(*process, running)),
         Err(_) => jobs.sessions.discard(session.id),
     }
     if table.starting == 0 {
@@ -149,7 +166,7 @@ fn has_stayed_behind(init_pid: i32, account: &Account, directory: &Arg) -> bool 
 pub(crate) fn exited(jobs: &Arc<Jobs>, process: ProcessId, status: i32) {
     let mut table = jobs.execs.table();
     match table.running.remove(&process) {
-        Some(session) => finish(jobs, session, end::status_code(status), None),
+        Some(command) => finish(jobs, command, process, status),
         None if table.starting > 0 => drop(table.early.insert(process, status)),
         None => {}
     }
@@ -157,17 +174,64 @@ pub(crate) fn exited(jobs: &Arc<Jobs>, process: ProcessId, status: i32) {
 
 /// Ends the sessions of a job whose init has been killed, and so cannot report their exits.
 pub(super) fn job_killed(jobs: &Arc<Jobs>, job: u32) {
-    jobs.execs.table().running.retain(|process, session| {
+    jobs.execs.table().running.retain(|process, command| {
         if process.job == job {
-            let status = end::status_code(libc::SIGKILL);
-            finish(jobs, session.clone(), status, Some("the job was ended".into()));
+            let (jobs, session) = (jobs.clone(), command.session.clone());
+            let (status, note) = (end::status_code(libc::SIGKILL), "the job was ended".into());
+            tasks::spawn(move || session.finish(&jobs, status, Some(note)));
         }
         process.job != job
     });
 }
 
-/// The client may be slow to read the remaining output, so this uses another thread.
-fn finish(jobs: &Arc<Jobs>, session: Arc<Session>, status: i32, note: Option<String>) {
+/// Other nodes may be slow to reply, and the client to read, so this uses another thread.
+fn finish(jobs: &Arc<Jobs>, command: Command, process: ProcessId, status: i32) {
     let jobs = jobs.clone();
-    tasks::spawn(move || session.finish(&jobs, status, note));
+    tasks::spawn(move || {
+        let record = || jobs.cluster.job(process.job);
+        if end::is_kill(status) || record().is_some_and(|it| !it.keeps_status()) {
+            loss::collect(&jobs, process.job);
+        }
+        let (status, note) = match record() {
+            Some(record) => outcome(&record, command.lost_before, process.pid, status),
+            None => (end::status_code(status), None),
+        };
+        command.session.finish(&jobs, status, note);
+    });
+}
+
+/// The exit status and the note for a command that has ended with the wait status `status`. Any
+/// process that the job has lost meanwhile may have been its descendant.
+fn outcome(record: &JobRecord, before: LossRow, pid: u32, status: i32) -> (i32, Option<String>) {
+    let mut processes = record.lost().map(|it| it.processes.clone()).unwrap_or_default();
+    processes.retain(|it| !before.processes.contains(it));
+    let is_lost = end::is_kill(status) && record.has_lost(pid);
+    let code = end::status_code(status);
+    if processes.is_empty() || !is_lost && record.keeps_status() {
+        return (code, None);
+    }
+    let lost = LossRow { processes, omitted: 0 }.describe().join(", and ");
+    (if is_lost || code == 0 { EXIT_NODE_LOST } else { code }, Some(format!("the job {lost}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::life::Event;
+    use crate::cluster::record::tests::record;
+    use holon_api::rows::LostProcess;
+
+    #[test]
+    fn a_command_answers_for_the_losses_during_its_run() {
+        let mut job = record(3, 0);
+        let process = Some(ProcessId { job: 3, pid: 12 });
+        job.note(Event::ProcessesLost(vec![LostProcess { process, ..LostProcess::default() }]));
+        let earlier = job.lost().cloned().expect("a loss");
+        assert_eq!(outcome(&job, earlier, 11, 0), (0, None));
+        let ends = [(11, 0), (11, 2 << 8), (11, libc::SIGKILL), (12, libc::SIGKILL)];
+        let all =
+            |job: &_| ends.map(|(pid, status)| outcome(job, LossRow::default(), pid, status).0);
+        assert_eq!(all(&job), [245, 2, 137, 245]);
+        assert_eq!(all(&JobRecord { is_login: true, ..job }), [0, 2, 137, 245]);
+    }
 }

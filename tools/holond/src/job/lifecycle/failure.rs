@@ -21,11 +21,6 @@ use crate::job::Jobs;
 use holon_api::rows::EventRow;
 use holon_api::{ApiError, Code, EventKind};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// How long the module's event about a lost body may lag behind the surrogate's exit.
-const WORD_TIME: Duration = Duration::from_secs(1);
-const WORD_PAUSE: Duration = Duration::from_millis(20);
 
 /// Kills runs of jobs on this node all at once, and then waits for each.
 fn end_all(jobs: &Arc<Jobs>, runs: &[(u32, u32)]) {
@@ -70,19 +65,6 @@ pub(crate) fn fence(jobs: &Arc<Jobs>, job: u32, reason: &str) {
     if let Some(session) = session.filter(|_| !has_exited) {
         session.lose(jobs, reason.into());
     }
-}
-
-/// Whether a command that exited with the status for a lost node was really lost, which the module
-/// confirms with an event. Otherwise the program chose that status itself.
-pub(crate) fn was_lost(jobs: &Arc<Jobs>, job: u32, pid: u32) -> bool {
-    let end = Instant::now() + jobs.node.time(WORD_TIME);
-    while !jobs.lost().remove(&(job, pid)) {
-        if Instant::now() > end {
-            return false;
-        }
-        std::thread::sleep(WORD_PAUSE);
-    }
-    true
 }
 
 fn cannot_restart(job: u32, why: &str) -> ApiError {

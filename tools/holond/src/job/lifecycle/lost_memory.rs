@@ -3,6 +3,7 @@
 //!
 //! The node that runs a process learns of the loss, but the job's home sees the exit. So each node
 //! remembers its victims, and the home asks all nodes when a restartable command has crashed.
+//! Unlike [`super::loss`], that also works with release 0.3.0.
 
 use super::restart;
 use crate::host::cgroup::Instance;
@@ -21,8 +22,8 @@ const EVENT_TIME: Duration = Duration::from_secs(1);
 /// handler, the process gets `SIGSEGV` instead, and a crash handler often ends with `abort`.
 const CRASH_SIGNALS: [i32; 3] = [libc::SIGBUS, libc::SIGSEGV, libc::SIGABRT];
 
-/// Stands for all processes of a job in [`HasLostMemory`]. Release 0.2.0 finds no such victim.
-pub(super) const ANY_PID: u32 = 0;
+/// Stands for all processes of a job in [`HasLostMemory`]. Only release 0.3.0 asks for it.
+const ANY_PID: u32 = 0;
 
 /// PIDs by the run of their job, since a later run may use the same PIDs again.
 type ByRun = BTreeMap<Instance, BTreeSet<u32>>;
@@ -91,7 +92,7 @@ pub(crate) fn needs_restart(jobs: &Jobs, process: ProcessId, status: i32) -> boo
 }
 
 /// Asks all nodes. On the job's home, it takes [`EVENT_TIME`] to return `false`.
-pub(super) fn is_victim_anywhere(jobs: &Jobs, process: ProcessId) -> bool {
+fn is_victim_anywhere(jobs: &Jobs, process: ProcessId) -> bool {
     let (nodes, request) = (jobs.cluster.all_up(), HasLostMemory { process });
     let replies = jobs.cluster.call_each(&nodes, &request, EVENT_TIME + QUERY_TIME);
     replies.into_iter().any(|(_, reply)| matches!(reply, Ok(true)))

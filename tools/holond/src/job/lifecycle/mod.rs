@@ -8,6 +8,7 @@ pub(crate) mod failure;
 pub(crate) mod fence;
 pub(crate) mod login;
 pub(crate) mod logout;
+pub(crate) mod loss;
 pub(crate) mod lost_memory;
 pub(crate) mod oom;
 pub(crate) mod other_user;

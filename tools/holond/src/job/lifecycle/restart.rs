@@ -1,18 +1,16 @@
-//! Restarts a job's command at its home, after the command or its memory was lost with another
+//! Restarts a job's command at its home, after a process or its memory was lost with another
 //! node. If the home itself fails, [`crate::cluster::failover::takeover`] restarts the job instead.
 
-use super::{end, failure, lost_memory, start};
+use super::{end, failure, start};
 use crate::cluster::failover::lease::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::host::tasks;
 use crate::job::address::recovery;
-use crate::job::init_handle::InitHandle;
-use crate::job::requests::{ReportLoss, SignalJob};
+use crate::job::requests::SignalJob;
 use crate::job::Jobs;
-use crate::rpc::{CallError, QUERY_TIME};
+use crate::rpc::QUERY_TIME;
 use holon_api::request::Restart;
-use holon_api::ProcessId;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +64,7 @@ pub(crate) fn is_pending(jobs: &Jobs, record: &JobRecord) -> bool {
     is_same_run(jobs, record) && is_wanted(jobs, record.job)
 }
 
-/// Restarts a job whose command, `pid`, was lost.
+/// Restarts a job that has lost its command, `pid`, or another process.
 pub(crate) fn attempt(jobs: &Arc<Jobs>, job: u32, pid: u32) -> Outcome {
     if !is_wanted(jobs, job) {
         return Outcome::Declined;
@@ -100,16 +98,9 @@ pub(crate) fn attempt(jobs: &Arc<Jobs>, job: u32, pid: u32) -> Outcome {
     }
 }
 
-/// Handles the loss of any process or page of a job. One with periodic checkpoints goes back to the
-/// last of them, because the next one would preserve the damage.
-pub(crate) fn on_partial_loss(jobs: &Arc<Jobs>, job: u32) {
-    let record = jobs.cluster.job(job).filter(|it| it.checkpoints.every_ms.is_some());
-    let Some((main_pid, home)) = record.map(|it| (it.main_pid(), it.home)) else { return };
-    let jobs = jobs.clone();
-    if home != jobs.node.own() {
-        tasks::spawn(move || report_loss(&jobs, job));
-        return;
-    }
+/// Takes a job of this home with periodic checkpoints back to the last of them, in the background.
+pub(super) fn roll_back(jobs: &Arc<Jobs>, record: &JobRecord) {
+    let (jobs, job, main_pid) = (jobs.clone(), record.job, record.main_pid());
     tasks::spawn(move || match attempt(&jobs, job, main_pid) {
         Outcome::Failed if is_wanted(&jobs, job) => {
             failure::fence(&jobs, job, "there is no quorum")
@@ -119,43 +110,26 @@ pub(crate) fn on_partial_loss(jobs: &Arc<Jobs>, job: u32) {
     });
 }
 
-/// Tells a job's home of a loss that only this node has seen.
-fn report_loss(jobs: &Jobs, job: u32) {
-    let Some(run) = jobs.inits.get(job).map(|init| init.instance.restarts) else { return };
-    let is_current = |it: &JobRecord| it.restarts() == run && !it.state().is_over();
-    while let Some(record) = jobs.cluster.job(job).filter(is_current) {
-        match jobs.cluster.call(record.home, &ReportLoss { job, run }, QUERY_TIME) {
-            // Its daemon may be restarting.
-            Err(CallError::TimedOut | CallError::Busy(_)) => {
-                std::thread::sleep(jobs.node.time(POLL_TIME));
-            }
-            // Release 0.2.0 refuses the request, and a home that is down loses the run anyway.
-            _ => return,
-        }
-    }
+/// Whether a job whose command has ended with the wait status `status` should run again for the
+/// sake of other processes that it has lost.
+pub(super) fn has_work_to_repeat(record: &JobRecord, status: i32) -> bool {
+    record.has_work_to_repeat() && (record.checkpoints.every_ms.is_some() || !is_interrupt(status))
 }
 
-/// Whether this node has heard that a job with periodic checkpoints has lost a process or a page.
-/// Its command may exit as a consequence, before [`on_partial_loss`] has replaced the run.
-pub(super) fn knows_partial_loss(jobs: &Jobs, job: u32) -> bool {
-    let has_victim = |init: Arc<InitHandle>| lost_memory::has_victim(jobs, init.instance);
-    let has_lost_process = jobs.lost().iter().any(|(of, _)| *of == job);
-    jobs.cluster.job(job).is_some_and(|it| it.checkpoints.every_ms.is_some())
-        && (has_lost_process || jobs.inits.get(job).is_some_and(has_victim))
+/// Whether a user has ended a command, as with Ctrl-C. A shell exits with 128+n if its child has
+/// died of signal n, but for `SIGKILL` that child may have been the lost process.
+fn is_interrupt(status: i32) -> bool {
+    let signals = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
+    end::is_kill(status) || signals.map(end::status_code).contains(&end::status_code(status))
 }
 
-/// Whether a run that has survived its command, and is empty now, needs [`on_partial_loss`] instead
-/// of an end. The exit of its last process can overtake the module's report of the loss.
-pub(super) fn has_partial_loss(jobs: &Jobs, record: &JobRecord) -> bool {
-    let job = record.job;
-    if !record.survives_command() || record.checkpoints.every_ms.is_none() {
-        return false;
-    }
-    // The wait for a report of lost memory also lets that of a lost process arrive.
-    let has_loss =
-        lost_memory::is_victim_anywhere(jobs, ProcessId { job, pid: lost_memory::ANY_PID })
-            || knows_partial_loss(jobs, job);
-    has_loss && is_wanted(jobs, job)
+/// Whether a run that has survived its command, and is empty now, needs [`roll_back`] instead of an
+/// end.
+pub(super) fn needs_rollback(jobs: &Jobs, record: &JobRecord) -> bool {
+    record.survives_command()
+        && record.checkpoints.every_ms.is_some()
+        && record.has_work_to_repeat()
+        && is_wanted(jobs, record.job)
 }
 
 /// Waits until the old run is over everywhere, and returns whether the command may start.
@@ -270,6 +244,13 @@ mod tests {
             attempt(&jobs, 3, PID);
             assert_eq!(state(&jobs), next);
         }
+    }
+
+    #[test]
+    fn a_loss_does_not_restart_a_command_that_its_user_has_ended() {
+        let exit = |code| libc::W_EXITCODE(code, 0);
+        assert!([libc::SIGINT, libc::SIGKILL, exit(130), exit(143)].into_iter().all(is_interrupt));
+        assert!(![exit(0), exit(2), exit(137), libc::SIGPIPE].into_iter().any(is_interrupt));
     }
 
     #[test]

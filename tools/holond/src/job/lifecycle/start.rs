@@ -230,6 +230,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         reset_connections: spec.reset_connections,
         // Workers start at home, where they would exceed limits that were chosen for fewer.
         node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
+        accepts_loss: spec.accept_loss,
         may_share_scope: false,
         cpu: Default::default(),
         service: spec.service.clone().map(Service::new).map(Box::new),

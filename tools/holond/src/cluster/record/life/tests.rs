@@ -3,6 +3,8 @@
 use super::*;
 use crate::cluster::record::checkpoints::Lent;
 use crate::cluster::record::tests::record;
+use holon_api::rows::LossCause;
+use holon_api::ProcessId;
 use JobState::{Ended, Fenced, Finishing, Lost, Running, Starting};
 
 const STATES: [JobState; 6] = [Starting, Running, Finishing, Ended, Lost, Fenced];
@@ -37,6 +39,7 @@ fn expected(event: &Event) -> (&'static str, &'static str) {
         Event::Homeless | Event::MoveClosed => both("fff--f"),
         Event::Revoked => both("eee--e"),
         Event::Moved => both("srn--f"),
+        Event::ProcessesLost(_) | Event::Orphans { .. } => both("srn---"),
         Event::Confirmed => both("--nel-"),
         Event::SyncFailed(_) | Event::LogFailed(_) | Event::OomKilled { .. } => both("srnelf"),
     }
@@ -71,7 +74,29 @@ fn events() -> Vec<Event> {
         Event::SyncFailed("EIO".into()),
         Event::LogFailed("ENOSPC".into()),
         Event::OomKilled { slot: 1, count: 1 },
+        loss([12]),
+        Event::Orphans { node: "node2".into(), pids: vec![65_540] },
     ]
+}
+
+fn loss(pids: impl IntoIterator<Item = u32>) -> Event {
+    let lost = |pid| LostProcess {
+        process: Some(ProcessId { job: 3, pid }),
+        node: Some("node3".into()),
+        cause: LossCause::Node,
+    };
+    Event::ProcessesLost(pids.into_iter().map(lost).collect())
+}
+
+fn after(mut job: JobRecord, events: impl IntoIterator<Item = Event>) -> JobRecord {
+    for event in events {
+        assert!(job.note(event.clone()), "{event:?} in {:?}", job.state());
+    }
+    job
+}
+
+fn exit(status: i32) -> Event {
+    Event::Exited { pid: PID, status, survives: false }
 }
 
 /// A job to which only its state can keep `event` from applying.
@@ -164,6 +189,7 @@ fn a_restart_and_a_restore_begin_alike() {
         Event::OomKilled { slot: 1, count: 1 },
         Event::SyncFailed("EIO".into()),
         Event::LogFailed("ENOSPC".into()),
+        loss([12]),
         Event::Failed,
     ] {
         assert!(lost.note(event));
@@ -189,4 +215,73 @@ fn the_fields_are_stored_at_the_top_of_the_record() {
     }
     let read: JobRecord = serde_json::from_value(stored).expect("decoded");
     assert!(read.unknown.is_empty() && read.restarts() == RUN);
+}
+
+#[test]
+fn a_loss_replaces_only_success_whether_it_comes_before_or_after_the_exit() {
+    for (own, expected) in [(0, EXIT_NODE_LOST), (2, 2)] {
+        for events in [[loss([12]), exit(own)], [exit(own), loss([12])]] {
+            let job = after(after(job(Restart::Never, Running), events), [Event::Finished]);
+            let note = Some("it lost process 3.12 when node3 failed".into());
+            assert_eq!((job.status(), job.outcome()), (Some(expected), (expected, note)));
+        }
+    }
+}
+
+#[test]
+fn logins_services_and_jobs_that_accept_losses_keep_their_status() {
+    let plain = || job(Restart::Exec, Running);
+    assert!(after(plain(), [loss([12])]).has_work_to_repeat());
+    for job in [
+        JobRecord { is_login: true, ..plain() },
+        JobRecord { accepts_loss: true, ..plain() },
+        JobRecord { service: Some(Box::default()), ..plain() },
+    ] {
+        let job = after(job, [loss([12]), exit(0)]);
+        assert!(job.lost().is_some() && !job.has_work_to_repeat());
+        assert_eq!(job.outcome().0, 0);
+    }
+}
+
+#[test]
+fn a_loss_is_forgotten_only_if_its_work_is_repeated() {
+    let damaged = || after(job(Restart::Exec, Running), [loss([12])]);
+    let status = |events: &[Event]| after(damaged(), events.to_vec()).status();
+    let (replace, start) = (Event::Replacing { pid: PID }, Event::Started { pid: PID });
+    assert_eq!(status(&[replace.clone(), Event::Respawning, start, exit(0)]), Some(0));
+    let failed = Event::RestartFailed { status: 0 };
+    assert_eq!(status(&[replace, Event::Respawning, failed]), Some(EXIT_NODE_LOST));
+    assert_eq!(status(&[Event::Moved, exit(0)]), Some(EXIT_NODE_LOST));
+    assert_eq!(damaged().in_run(RUN + 1).lost(), None, "release 0.3.0 has restarted it");
+}
+
+#[test]
+fn a_checkpoint_after_a_loss_does_not_repair_it() {
+    let stored = |number| Some(Stored { number, ..Stored::default() });
+    let mut job = job(Restart::Exec, Running);
+    job.checkpoints.last = stored(1);
+    let mut job = after(job, [loss([12])]);
+    assert!(job.has_work_to_repeat() && job.next_run(0, stored(1)).lost().is_none());
+    job.checkpoints.last = stored(2);
+    let restored = job.next_run(0, stored(2));
+    assert!(restored.lost().is_some() && !restored.has_work_to_repeat());
+}
+
+#[test]
+fn a_job_with_periodic_checkpoints_goes_back_at_once() {
+    let mut job = job(Restart::Exec, Running);
+    job.checkpoints.every_ms = Some(1000);
+    assert_eq!(job.apply(RUN, loss([12])), Ok(&[Effect::RollBack, Effect::Store][..]));
+    assert_eq!(job.apply(RUN, loss([12])), Err(Refusal::Inapplicable));
+}
+
+#[test]
+fn many_losses_leave_the_record_small_and_keep_that_of_the_command() {
+    let job = after(job(Restart::Never, Running), [loss(PID..PID + 1000)]);
+    let lost = job.lost().expect("losses");
+    assert_eq!((lost.processes.len(), lost.omitted as usize), (NAMED_MAX, 1000 - NAMED_MAX));
+    assert!(job.has_lost(PID) && job.has_lost(PID + 999));
+    let stored = serde_json::to_value(&job).expect("encoded");
+    assert!(stored["losses"].is_object(), "release 0.3.0 keeps only the new fields at the top");
+    assert_eq!(serde_json::from_value::<JobRecord>(stored).expect("decoded"), job);
 }

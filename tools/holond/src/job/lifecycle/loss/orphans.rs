@@ -1,0 +1,162 @@
+//! Finds the processes whose loss no module would report.
+//!
+//! A process that is forked away from home has no surrogate. If its node fails, the loss of its
+//! ancestor stands for it, but that may have exited or left long ago. So each node looks for such
+//! orphans after an exit or a departure, and the home keeps them in the job's record.
+
+use super::{is_answered, is_current};
+use crate::cluster::record::life::{Event, CURRENT_RUN, NAMED_MAX};
+use crate::host::tasks;
+use crate::job::lifecycle::{adopt, end};
+use crate::job::requests::ReportOrphans;
+use crate::job::{inventory, Jobs};
+use crate::rpc::QUERY_TIME;
+use holon_api::rows::{LossCause, LostProcess, ProcessRow};
+use holon_api::{ProcessId, ProcessState};
+use parking_lot::{Condvar, Mutex};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The interval between searches, while there is a reason for them.
+const SEARCH_TIME: Duration = Duration::from_millis(500);
+
+/// What this node has told the homes of its guests.
+#[derive(Default)]
+pub(super) struct Watch {
+    state: Mutex<State>,
+    /// Ends the pause before the next search.
+    hurry: Condvar,
+    /// For each job, held from a search until the home has its result, which keeps them in order.
+    turns: crate::host::turns::Turns,
+}
+
+#[derive(Default)]
+struct State {
+    /// The jobs that may have gained an orphan.
+    due: BTreeSet<u32>,
+    /// The jobs whose home may list orphans on this node, and which, if that is known.
+    told: BTreeMap<u32, Option<Vec<u32>>>,
+    has_thread: bool,
+}
+
+/// Has a job searched soon, if it is a guest. It does not block.
+pub(crate) fn review(jobs: &Arc<Jobs>, job: u32) {
+    if jobs.inits.get(job).is_none_or(|init| init.home == jobs.node.own()) {
+        return;
+    }
+    let watch = &jobs.losses.orphans;
+    let mut state = watch.state.lock();
+    state.due.insert(job);
+    if !state.has_thread {
+        let jobs = jobs.clone();
+        state.has_thread = tasks::spawn(move || search(&jobs));
+    } else if state.told.contains_key(&job) {
+        // Its orphan may have left a node that is about to be switched off.
+        watch.hurry.notify_one();
+    }
+}
+
+/// Forgets what the home of a job knows.
+pub(super) fn doubt(jobs: &Jobs, job: u32) {
+    if jobs.inits.get(job).is_some_and(|init| init.home != jobs.node.own()) {
+        jobs.losses.orphans.state.lock().told.insert(job, None);
+    }
+}
+
+pub(super) fn forget(jobs: &Jobs, job: u32) {
+    let mut state = jobs.losses.orphans.state.lock();
+    state.due.remove(&job);
+    state.told.remove(&job);
+}
+
+fn search(jobs: &Arc<Jobs>) {
+    let watch = &jobs.losses.orphans;
+    let mut state = watch.state.lock();
+    while !state.due.is_empty() || !state.told.is_empty() {
+        // The children of a process that is exiting still have it as their parent.
+        watch.hurry.wait_for(&mut state, SEARCH_TIME);
+        let all: BTreeSet<u32> = state.due.iter().chain(state.told.keys()).copied().collect();
+        drop(state);
+        for job in all {
+            report(jobs, job);
+        }
+        state = watch.state.lock();
+    }
+    state.has_thread = false;
+}
+
+/// Tells a job's home if its orphans on this node have changed. Returns whether it knows them.
+pub(super) fn report(jobs: &Arc<Jobs>, job: u32) -> bool {
+    let watch = &jobs.losses.orphans;
+    let turn = watch.turns.of(job);
+    let _turn = turn.lock();
+    let told = {
+        let mut state = watch.state.lock();
+        match (state.due.remove(&job), state.told.get(&job)) {
+            (_, Some(told)) => told.clone(),
+            (true, None) => Some(Vec::new()),
+            (false, None) => return true,
+        }
+    };
+    let Some(init) = jobs.inits.get(job) else {
+        forget(jobs, job);
+        return true;
+    };
+    let rows = if init.is_empty() { Ok(Vec::new()) } else { inventory::rows(jobs) };
+    let found = rows.ok().map(|rows| among(&rows, job));
+    let tell = |pids: &Vec<u32>| {
+        let request = ReportOrphans { job, run: init.instance.restarts, pids: pids.clone() };
+        // Orphans that were killed together with their init, as in a shutdown, have not finished.
+        adopt::commands(jobs, &init).is_ok()
+            && is_answered(jobs.cluster.call(init.home, &request, QUERY_TIME))
+    };
+    let known = found.filter(|pids| Some(pids) == told.as_ref() || tell(pids));
+    let mut state = watch.state.lock();
+    if known.as_ref().is_some_and(Vec::is_empty) {
+        state.told.remove(&job);
+    } else {
+        state.told.insert(job, known.clone());
+    }
+    known.is_some()
+}
+
+/// The orphans of a job among this node's processes, without their descendants.
+pub(super) fn among(rows: &[ProcessRow], job: u32) -> Vec<u32> {
+    let is_orphan = |it: &&ProcessRow| {
+        it.job == job && it.parent == 0 && !it.has_surrogate && it.state != ProcessState::Zombie
+    };
+    rows.iter().filter(is_orphan).map(|it| it.pid).take(NAMED_MAX).collect()
+}
+
+/// On the home: handles [`ReportOrphans`] from the node in `slot`.
+pub(crate) fn record(jobs: &Arc<Jobs>, slot: u32, ReportOrphans { job, run, pids }: ReportOrphans) {
+    if is_current(jobs, job, run) {
+        let node = jobs.node.config.name(slot);
+        end::handle(jobs, (job, CURRENT_RUN), Event::Orphans { node, pids }, None);
+    }
+}
+
+/// On the home: records the loss of a job's orphans on the nodes that have failed.
+pub(crate) fn lose(jobs: &Arc<Jobs>, job: u32, has_failed: impl Fn(&str) -> bool) {
+    let Some(record) = jobs.cluster.job(job) else { return };
+    for (node, pids) in record.orphans().filter(|(node, _)| has_failed(node)) {
+        let lost = pids.iter().map(|&pid| LostProcess {
+            process: Some(ProcessId { job, pid }),
+            node: Some(node.clone()),
+            cause: LossCause::Node,
+        });
+        let run = (job, record.restarts());
+        end::handle(jobs, run, Event::ProcessesLost(lost.collect()), None);
+        end::handle(jobs, run, Event::Orphans { node: node.clone(), pids: Vec::new() }, None);
+    }
+}
+
+/// On the home: handles the loss of the node in `slot`, in the background.
+pub(crate) fn on_peer_down(jobs: &Arc<Jobs>, slot: u32) {
+    let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    for job in ours.iter().filter(|it| it.orphans().next().is_some()).map(|it| it.job) {
+        let (jobs, name) = (jobs.clone(), jobs.node.config.name(slot));
+        tasks::spawn(move || lose(&jobs, job, |node| node == name));
+    }
+}
