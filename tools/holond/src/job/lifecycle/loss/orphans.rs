@@ -74,31 +74,32 @@ fn search(jobs: &Arc<Jobs>) {
     let watch = &jobs.losses.orphans;
     let mut state = watch.state.lock();
     while !state.due.is_empty() || !state.told.is_empty() {
-        // The children of a process that is exiting still have it as their parent.
         watch.hurry.wait_for(&mut state, SEARCH_TIME);
-        let all: BTreeSet<u32> = state.due.iter().chain(state.told.keys()).copied().collect();
+        let mut all = std::mem::take(&mut state.due);
+        all.extend(state.told.keys());
         drop(state);
         for job in all {
-            report(jobs, job);
+            update(jobs, job);
         }
         state = watch.state.lock();
     }
     state.has_thread = false;
 }
 
-/// Tells a job's home if its orphans on this node have changed. Returns whether it knows them.
+/// Brings a job's home up to date at once, if necessary. Returns whether it knows the orphans.
 pub(super) fn report(jobs: &Arc<Jobs>, job: u32) -> bool {
+    let state = jobs.losses.orphans.state.lock();
+    let may_differ = state.due.contains(&job) || state.told.contains_key(&job);
+    drop(state);
+    !may_differ || update(jobs, job)
+}
+
+/// Tells a job's home if its orphans on this node have changed. Returns whether it knows them.
+fn update(jobs: &Arc<Jobs>, job: u32) -> bool {
     let watch = &jobs.losses.orphans;
     let turn = watch.turns.of(job);
     let _turn = turn.lock();
-    let told = {
-        let mut state = watch.state.lock();
-        match (state.due.remove(&job), state.told.get(&job)) {
-            (_, Some(told)) => told.clone(),
-            (true, None) => Some(Vec::new()),
-            (false, None) => return true,
-        }
-    };
+    let told = watch.state.lock().told.get(&job).cloned().unwrap_or(Some(Vec::new()));
     let Some(init) = jobs.inits.get(job) else {
         forget(jobs, job);
         return true;
@@ -121,12 +122,13 @@ pub(super) fn report(jobs: &Arc<Jobs>, job: u32) -> bool {
     known.is_some()
 }
 
-/// The orphans of a job among this node's processes, without their descendants.
+/// The orphans of a job among this node's processes, without their descendants. A parent that is
+/// still exiting has no row.
 pub(super) fn among(rows: &[ProcessRow], job: u32) -> Vec<u32> {
-    let is_orphan = |it: &&ProcessRow| {
-        it.job == job && it.parent == 0 && !it.has_surrogate && it.state != ProcessState::Zombie
-    };
-    rows.iter().filter(is_orphan).map(|it| it.pid).take(NAMED_MAX).collect()
+    let living = || rows.iter().filter(|it| it.job == job && it.state != ProcessState::Zombie);
+    let pids: BTreeSet<u32> = living().map(|it| it.pid).collect();
+    let orphans = living().filter(|it| !it.has_surrogate && !pids.contains(&it.parent));
+    orphans.map(|it| it.pid).take(NAMED_MAX).collect()
 }
 
 /// On the home: handles [`ReportOrphans`] from the node in `slot`.

@@ -112,6 +112,7 @@ fn an_orphan_has_neither_a_parent_nor_a_surrogate() {
         ProcessRow { parent: 6, ..row(7) },
         ProcessRow { state: ProcessState::Zombie, ..row(8) },
         ProcessRow { job: JOB + 1, ..row(9) },
+        ProcessRow { parent: 4, ..row(10) },
     ];
-    assert_eq!(orphans::among(&rows, JOB), [6]);
+    assert_eq!(orphans::among(&rows, JOB), [6, 10]);
 }
