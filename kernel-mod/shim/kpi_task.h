@@ -437,7 +437,7 @@ void kpi_group_signals_forget(struct task_struct *task, u64 signals);
 
 int kpi_binfmt_register(void);
 void kpi_binfmt_unregister(void);
-/* Whether all ELF execs are shown to kapi_exec; set-id files and the helper always are. */
+/* Whether all ELF execs are shown to kapi_exec; set-id files, py* and the helper always are. */
 void kpi_placement(bool on);
 void kpi_helper_set(struct kpi_file *file); /* the helper's program, or NULL */
 /* Both: -ENOEXEC: not ours; else as load_binary. */
@@ -447,6 +447,8 @@ int kapi_exec(struct linux_binprm *bprm);
 s64 kpi_bprm_name(struct linux_binprm *bprm, u8 *out, size_t len);
 bool kpi_bprm_is_named(struct linux_binprm *bprm); /* neither through an interpreter nor a fd */
 s64 kpi_bprm_args(struct linux_binprm *bprm, u8 *out, size_t len, u32 *argc, u32 *envc);
+/* Replaces them. The number of arguments stays. After an error, they are incomplete. */
+int kpi_bprm_set_args(struct linux_binprm *bprm, const u8 *strings, size_t len, u32 envc);
 struct kpi_file *kpi_bprm_file(struct linux_binprm *bprm); /* no reference */
 bool kpi_bprm_is_helper(struct linux_binprm *bprm);
 bool kpi_bprm_is_set_id(struct linux_binprm *bprm); /* a set-id file that changes something */

@@ -5,6 +5,7 @@
 //! process that already has a surrogate cannot be placed, so its exec waits until it has moved
 //! home. The same goes for a program or script that a security module of the home confines.
 
+pub(crate) mod python;
 pub(crate) mod retry;
 
 use alloc::{sync::Arc, vec::Vec};

@@ -83,7 +83,11 @@ impl Loader for ImageLoader {
     }
 
     fn exec(&self, current: &CurrentTask, bprm: Bprm<'_>) -> Result {
-        exec::exec(current, &bprm)
+        match exec::exec(current, &bprm) {
+            // A placed interpreter passes here again on its target.
+            Err(Errno::ENOEXEC) => exec::python::amend(&bprm).and(Err(Errno::ENOEXEC)),
+            result => result,
+        }
     }
 }
 

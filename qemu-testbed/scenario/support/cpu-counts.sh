@@ -83,5 +83,29 @@ print(*counts, joblib.effective_n_jobs(-1), "holon" in f"{sys.path} {sitecustomi
 END
 expect "$cluster $((cluster - 1)) $node $cluster $node 1 False" 'python3 workers.py'
 
+# This virtual environment has no system site packages, and finds joblib through a path of its own.
+python3 -m venv --without-pip venv
+python3 -c 'import sys; print(*sys.path[1:], sep="\n")' >"$(echo venv/lib/*/site-packages)/all.pth"
+printf '#!%s\nimport joblib; print(joblib.effective_n_jobs(-1))\n' "$PWD/venv/bin/python" >in-venv
+chmod +x in-venv
+expect "$cluster" './in-venv'
+expect "$cluster" '. venv/bin/activate && PYTHONPATH=src python in-venv'
+
+# Neither a script, nor an interpreter, nor its children find another PYTHONPATH than the caller's.
+cat >path.py <<'END'
+import os, sys
+print(repr(os.environ.get("PYTHONPATH")), sys.path.count("/"), end=" ", flush=True)
+os.system('echo "[${PYTHONPATH-unset}]"')
+END
+expect src "echo \${PYTHONPATH:-src}"
+for options in '' -S -I; do
+    expect 'None 0 [unset]' "python3 $options path.py"
+done
+expect "'' 0 []" 'cd / && PYTHONPATH= python3 ~/path.py'
+expect "'lib:' 1 [lib:]" 'cd / && PYTHONPATH=lib: python3 ~/path.py'
+# This value has no room for another entry.
+expect 131060 "PYTHONPATH=\$(printf %131060s | tr ' ' x) python3 -c \
+    'import os; print(len(os.environ[\"PYTHONPATH\"]))'"
+
 echo 'print("cores", workflow.cores)' >Snakefile
 expect "cores $cluster" 'snakemake --cores all --dry-run 2>&1 | grep -e ^cores -e Error'

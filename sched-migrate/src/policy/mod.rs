@@ -2,7 +2,7 @@
 //! [`exec_placement`] on which node. [`learned`] and [`targets`] do the same for unlisted programs
 //! of balanced jobs. Both go by [`capacity`]. `balancer`, behind the feature of that name, moves
 //! running processes, and `services`, behind the same feature, chooses the homes of services.
-//! [`speed`] compares the CPUs of two nodes.
+//! [`speed`] compares the CPUs of two nodes, and [`python`] lets Python count those of all.
 
 #[cfg(feature = "balancer")]
 pub mod balancer;
@@ -11,6 +11,7 @@ pub mod compilers;
 pub mod exec_placement;
 pub mod learned;
 pub mod names;
+pub mod python;
 #[cfg(feature = "balancer")]
 pub mod services;
 pub mod speed;

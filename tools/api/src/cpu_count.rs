@@ -3,7 +3,8 @@
 //! Threads cannot spread, so the kernel's count stays that of one node, and each tool that starts
 //! processes is told separately. A tool gets a variable if that ranks below the user's own
 //! settings. Otherwise a wrapper on `PATH` looks for those settings whenever the tool starts.
-//! Python libraries that have neither a variable nor a command get a module on `PYTHONPATH`.
+//! Python libraries that have neither a variable nor a command get a Python module, which the
+//! kernel module offers to each interpreter that has the count.
 
 use crate::arg::Arg;
 use nix::unistd::{access, AccessFlags};
@@ -26,8 +27,6 @@ const WRAPPERS: &str = "/usr/lib/holon/cpus";
 /// The directories in [`WRAPPERS`]. Each is used only if the tool of that name is installed, so
 /// that `command -v` does not find a wrapper without its tool.
 const TOOLS: [&str; 4] = ["cargo", "cmake", "ninja", "nproc"];
-/// The directory of the `sitecustomize` module that tells joblib and Snakemake.
-const PYTHON_MODULES: &str = "/usr/lib/holon/cpus/python";
 const PYTHON_PATH: &str = "PYTHONPATH";
 
 /// The entries `NAME=value` of an environment.
@@ -82,7 +81,7 @@ impl Environment<'_> {
         }
         self.unset(COUNT);
         self.unset(DERIVED);
-        self.set_python_modules(false);
+        self.remove_from_python_path();
         self.remove_from_path(is_wrapper_directory);
     }
 
@@ -94,8 +93,8 @@ impl Environment<'_> {
         self.clear_count();
     }
 
-    /// Puts the wrappers first in `PATH` and `PYTHONPATH` if there is a count. This searches the
-    /// user's directories, so the caller must have the user's credentials.
+    /// Puts the wrappers first in `PATH` if there is a count. This searches the user's
+    /// directories, so the caller must have the user's credentials.
     pub fn add_wrappers(&mut self) {
         if self.count().is_none() {
             return;
@@ -104,16 +103,15 @@ impl Environment<'_> {
         let path = self.path();
         let tools = TOOLS.iter().filter(|tool| path.iter().any(|it| is_program(&it.join(tool))));
         self.set_path(tools.map(|tool| Path::new(WRAPPERS).join(tool)).chain(path.iter().cloned()));
-        self.set_python_modules(true);
     }
 
-    /// Puts [`PYTHON_MODULES`] first in `PYTHONPATH`, or removes it from there.
-    fn set_python_modules(&mut self, is_used: bool) {
-        // An empty entry means the working directory, but an empty variable has no entries.
-        let value = self.get(PYTHON_PATH).filter(|it| !it.is_empty());
-        let mut entries: Vec<_> = value.into_iter().flat_map(std::env::split_paths).collect();
-        entries.retain(|it| !is_wrapper_directory(it));
-        entries.splice(..0, is_used.then(|| PathBuf::from(PYTHON_MODULES)));
+    /// Removes the entry that a job has if release 0.3.0 has started it.
+    fn remove_from_python_path(&mut self) {
+        let all = self.get(PYTHON_PATH).into_iter().flat_map(std::env::split_paths);
+        let (added, entries): (Vec<_>, Vec<_>) = all.partition(|it| is_wrapper_directory(it));
+        if added.is_empty() {
+            return;
+        }
         match std::env::join_paths(entries) {
             Ok(path) if !path.is_empty() => self.set(PYTHON_PATH, path),
             _ => self.unset(PYTHON_PATH),
@@ -185,22 +183,21 @@ mod tests {
         for own in [&["HOLON_NPROC=6", "PATH=/nowhere"][..], &["HOLON_NPROC=6"], &["PATH=/bin"]] {
             let own: Vec<Arg> = own.iter().copied().map(Arg::from).collect();
             let mut entries = own.clone();
-            let mut env = Environment(&mut entries);
-            env.add_wrappers();
-            assert_eq!(env.get(PYTHON_PATH).is_some(), env.count().is_some());
-            env.unset(PYTHON_PATH);
+            Environment(&mut entries).add_wrappers();
             assert_eq!(entries, own);
         }
     }
 
     #[test]
-    fn the_python_modules_come_and_go_beside_the_users() {
-        let mut entries = ["HOLON_NPROC=6", "PYTHONPATH=lib:"].map(Arg::from).to_vec();
-        let mut env = Environment(&mut entries);
-        env.add_wrappers();
-        env.add_wrappers();
-        assert_eq!(env.get(PYTHON_PATH), Some("/usr/lib/holon/cpus/python:lib:".as_ref()));
-        env.clear_count();
-        assert_eq!(entries, [Arg::from("PYTHONPATH=lib:")]);
+    fn the_python_path_stays_the_users() {
+        let old = "PYTHONPATH=/usr/lib/holon/cpus/python:lib:";
+        for (before, after) in [(old, "PYTHONPATH=lib:"), ("PYTHONPATH=", "PYTHONPATH=")] {
+            let mut entries = ["HOLON_NPROC=6", before].map(Arg::from).to_vec();
+            let mut env = Environment(&mut entries);
+            env.add_wrappers();
+            assert_eq!(env.0[1], Arg::from(before));
+            env.clear_count();
+            assert_eq!(entries, [Arg::from(after)]);
+        }
     }
 }

@@ -172,6 +172,16 @@ impl Bprm<'_> {
         }
     }
 
+    /// Replaces them with as many arguments as before, and `envc` variables. After an error, the
+    /// exec must fail unless another call succeeds.
+    pub fn set_strings(&self, bytes: &[u8], envc: usize) -> Result {
+        let envc = u32::try_from(envc).map_err(|_| Errno::E2BIG)?;
+        // SAFETY: a live exec, a buffer of that length.
+        let rc =
+            unsafe { raw::kpi_bprm_set_args(self.0.as_ptr(), bytes.as_ptr(), bytes.len(), envc) };
+        Errno::check(rc).map(drop)
+    }
+
     fn strings_within(&self, len_max: usize) -> Result<Strings> {
         let mut bytes = zeroed_vec(len_max)?;
         let (mut argc, mut envc) = (0, 0);

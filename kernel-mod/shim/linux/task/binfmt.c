@@ -29,10 +29,13 @@ bool holon_is_helper(const struct inode *inode)
 	return inode == READ_ONCE(helper);
 }
 
-static bool needs_exec_hook(const struct inode *inode)
+static bool needs_exec_hook(const struct linux_binprm *bprm)
 {
+	const struct inode *inode = file_inode(bprm->file);
+
 	return atomic_read(&placement) || (inode->i_mode & (S_ISUID | S_ISGID)) ||
-	       holon_is_helper(inode) || kpi_syscall_guarded() || kpi_cpu_relies();
+	       holon_is_helper(inode) || kpi_syscall_guarded() || kpi_cpu_relies() ||
+	       strstarts(kbasename(bprm->interp), "py");
 }
 
 static int load(struct linux_binprm *bprm)
@@ -53,7 +56,7 @@ static int load(struct linux_binprm *bprm)
 	if (memcmp(bprm->buf, ELFMAG, SELFMAG))
 		return -ENOEXEC;
 	holon_cpu_bounds_lift_after_exec();
-	rc = needs_exec_hook(file_inode(bprm->file)) ? kapi_exec(bprm) : -ENOEXEC;
+	rc = needs_exec_hook(bprm) ? kapi_exec(bprm) : -ENOEXEC;
 	return rc == -ENOEXEC ? holon_cpu_watch_exec() ?: rc : rc;
 }
 
@@ -193,6 +196,25 @@ s64 kpi_bprm_args(struct linux_binprm *bprm, u8 *out, size_t len, u32 *argc, u32
 		done += n;
 	}
 	return bytes;
+}
+
+/* The strings lie below the program's name, and are pushed from the last to the first. */
+int kpi_bprm_set_args(struct linux_binprm *bprm, const u8 *strings, size_t len, u32 envc)
+{
+	if (len && strings[len - 1])
+		return -EINVAL;
+	bprm->p = bprm->exec;
+	bprm->envc = envc;
+	while (len) {
+		int rc;
+
+		for (len--; len && strings[len - 1]; len--)
+			;
+		rc = copy_string_kernel((const char *)strings + len, bprm);
+		if (rc)
+			return rc;
+	}
+	return 0;
 }
 
 int kpi_bprm_begin(struct linux_binprm *bprm, u32 personality)

@@ -1,7 +1,7 @@
-"""Python imports this module at startup, because a balanced job has its directory in PYTHONPATH.
+"""Python imports this module at startup, because holon.ko has put its directory into PYTHONPATH.
 
-It loads holon_cpus, leaves the search path as it would be without Holon, and then imports the
-sitecustomize that it has hidden. Python 2 reads it too, so it has to keep to that syntax.
+It loads holon_cpus, leaves that variable and the search path as they would be without Holon, and
+then imports the sitecustomize that it has hidden. Python 2 must be able to read it too.
 """
 import os
 import sys
@@ -11,6 +11,12 @@ if sys.hexversion >= 0x03070000:
 
 _directory = os.path.dirname(__file__)
 sys.path[:] = [entry for entry in sys.path if entry != _directory]
+_first, _colon, _callers = os.environ.get("PYTHONPATH", "").partition(":")
+if _first == _directory and _colon:
+    # The directory also stands in for an empty value.
+    os.environ["PYTHONPATH"] = "" if _callers == _directory else _callers
+elif _first == _directory:
+    del os.environ["PYTHONPATH"]
 _this = sys.modules.pop(__name__)
 try:
     __import__(__name__)
