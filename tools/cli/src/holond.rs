@@ -31,12 +31,16 @@ pub enum Command {
     /// is one of the nodes. For a valid file it shows whether the changes need a restart of holond
     /// or a reload of the module.
     ///
-    /// The exit status is 0 if there are at most warnings, 1 if the file has errors, 2 for invalid
-    /// arguments, and 3 if the machine cannot work as a node.
+    /// The exit status is 0 if nodes.toml is valid, 1 if it is missing, unreadable or has errors,
+    /// and 2 for invalid arguments. With --machine, --member or --token, the file may be missing or
+    /// unreadable, and the status is 3 if the machine cannot work as a node.
     Check {
         /// Only validate this file, instead of /etc/holon/nodes.toml and the machine
-        #[arg(conflicts_with_all = ["member", "token"])]
+        #[arg(conflicts_with_all = ["machine", "member", "token"])]
         file: Option<PathBuf>,
+        /// Let the exit status say whether the machine is suitable, also before it is a node
+        #[arg(long)]
+        machine: bool,
         /// Before joining, try the ports of this member
         #[arg(long, value_name = "HOST[:PORT]", conflicts_with = "token")]
         member: Option<String>,

@@ -101,8 +101,8 @@ fn main() -> ExitCode {
     }
     let result = match &args.command {
         Some(Command::User(UserCommand::Key)) => print_key(),
-        Some(Command::User(UserCommand::Check { file, member, token })) => {
-            return holond::check::run(file.as_deref(), member.as_deref(), *token)
+        Some(Command::User(UserCommand::Check { file, machine, member, token })) => {
+            return holond::check::run(file.as_deref(), *machine, member.as_deref(), *token)
         }
         Some(Command::User(UserCommand::ForceMembership { without })) => {
             holond::join::force::force_membership(without)

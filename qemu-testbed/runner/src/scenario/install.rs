@@ -52,7 +52,7 @@ guide_commands! {
     "install": REBOOT = "reboot";
     "install": INSTALL = "apt install --no-install-recommends ./*.deb";
     "install": DKMS_STATUS = "dkms status holon";
-    "install": CHECK = "holond check";
+    "install": CHECK = "holond check --machine";
     "install": CHECK_TOKEN = "holond check --token";
     "install": INIT = "clusterctl init";
     "install": JOIN = "clusterctl join TOKEN";

@@ -47,7 +47,8 @@ pub(crate) fn grow(cluster: &mut Cluster) -> Result<()> {
     runs(cluster, job, 1, 0)?;
     let found = ["good: 3 nodes", "node3 is reachable", "features as node1, node3", "on node3"];
     passes(cluster, 2, "holond check", &found)?;
-    passes(cluster, 2, &as_user("/usr/sbin/holond check"), &["may not read all"])?;
+    passes(cluster, 2, &as_user("/usr/sbin/holond check --machine"), &["may not read all"])?;
+    cluster.sh(2, &as_user("/usr/sbin/holond check; test $? = 1"))?;
     moves_through_wireguard(cluster)?;
 
     isolate(cluster, 1, true)?;

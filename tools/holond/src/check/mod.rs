@@ -21,11 +21,13 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
+const EXIT_FILE: u8 = 1;
 const EXIT_USAGE: u8 = 2;
 const EXIT_UNSUITABLE: u8 = 3;
 
-/// Runs the command. With a `file`, it only validates that.
-pub fn run(file: Option<&Path>, member: Option<&str>, has_token: bool) -> ExitCode {
+/// Runs the command. With a `file`, it only validates that. Unless the caller asks about the
+/// `machine` or its cluster, the exit status depends on nodes.toml alone.
+pub fn run(file: Option<&Path>, machine: bool, member: Option<&str>, has_token: bool) -> ExitCode {
     if file.is_some() {
         return if config::check(file) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
@@ -38,33 +40,54 @@ pub fn run(file: Option<&Path>, member: Option<&str>, has_token: bool) -> ExitCo
         }
     };
     let host = Host::this();
-    let (is_valid, config) = check_file(&host, &mut report);
+    let judges_machine = machine || member.is_some() || has_token;
+    let (file, config) = check_file(&host, judges_machine, &mut report);
     check_machine(&host, config.as_ref(), &mut report);
     let others = members::ask(&host, config.as_ref(), named, &mut report);
     check_agreement(&host, &others, &mut report);
     // The exit status is valid even if stdout is closed.
     let _ = io::stdout().write_all(report.text().as_bytes());
-    match (is_valid, report.is_suitable()) {
-        (false, _) => ExitCode::FAILURE,
-        (true, false) => ExitCode::from(EXIT_UNSUITABLE),
-        (true, true) => ExitCode::SUCCESS,
+    ExitCode::from(status(file, report.is_suitable(), judges_machine))
+}
+
+/// What is known about this node's file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Valid,
+    Invalid,
+    /// It does not exist, or the caller may not read it.
+    Unread,
+}
+
+fn status(file: Verdict, is_suitable: bool, judges_machine: bool) -> u8 {
+    match file {
+        Verdict::Invalid => EXIT_FILE,
+        Verdict::Unread if !judges_machine => EXIT_FILE,
+        _ if judges_machine && !is_suitable => EXIT_UNSUITABLE,
+        _ => 0,
     }
 }
 
-/// Prints the errors in this node's file, and returns whether there are none.
-fn check_file(host: &Host, report: &mut Report) -> (bool, Option<Config>) {
+/// Prints the errors in this node's file.
+fn check_file(host: &Host, is_optional: bool, report: &mut Report) -> (Verdict, Option<Config>) {
     if !host.is_node() {
-        return (true, None);
+        if !is_optional {
+            log::error!(
+                "{} does not exist; before `clusterctl init` or `join`, run `holond check --machine`",
+                config::PATH
+            );
+        }
+        return (Verdict::Unread, None);
     }
     // Validating the file logs its warnings.
     log::set_max_level(log::LevelFilter::Off);
     let config = Config::load(Path::new(config::PATH)).ok();
     if config.is_none() && host.hides_configuration() {
         report.unknown("nodes.toml", "you may not read all of the configuration", report::AS_ROOT);
-        return (true, None);
+        return (Verdict::Unread, None);
     }
     log::set_max_level(log::LevelFilter::Info);
-    (config::check(None), config)
+    (if config::check(None) { Verdict::Valid } else { Verdict::Invalid }, config)
 }
 
 fn check_machine(host: &Host, config: Option<&Config>, report: &mut Report) {
@@ -86,4 +109,21 @@ fn check_agreement(host: &Host, others: &Others, report: &mut Report) {
     agreement::check_cpu(host, others, report);
     agreement::check_accounts(host, others, report);
     agreement::check_clock(host, others, report);
+}
+
+#[cfg(test)]
+mod status_tests {
+    use super::*;
+
+    #[test]
+    fn the_plain_status_judges_only_the_file() {
+        for (file, plain, of_machine) in [
+            (Verdict::Valid, [0, 0], [0, 3]),
+            (Verdict::Unread, [1, 1], [0, 3]),
+            (Verdict::Invalid, [1, 1], [1, 1]),
+        ] {
+            let statuses = |machine| [true, false].map(|is_fit| status(file, is_fit, machine));
+            assert_eq!((statuses(false), statuses(true)), (plain, of_machine), "{file:?}");
+        }
+    }
 }
