@@ -46,7 +46,7 @@ fn suspend(cluster: &mut Cluster) -> Result<()> {
         cluster.run_as_root(3, "--on node3 --name awake --restart always -- sleep 9999")?;
     cluster.find(3, service, "sleep")?;
     let losses = || -> Result<Vec<usize>> {
-        let all = ["job-lost", "node-given-up"].map(|kind| [1, 2].map(|node| (node, kind)));
+        let all = ["job-lost", "memory-lost"].map(|kind| [1, 2].map(|node| (node, kind)));
         all.into_iter().flatten().map(|(node, kind)| count(cluster, node, kind)).collect()
     };
     let (before, reopened) = (losses()?, count(cluster, 3, "node-uncordoned")?);
@@ -73,7 +73,9 @@ fn suspend(cluster: &mut Cluster) -> Result<()> {
     eventually("node3 to lift its cordon", SOON, || {
         Ok((count(cluster, 3, "node-uncordoned")? > reopened).then_some(()))
     })?;
-    ensure!(losses()? == before, "something was given up while node3 slept");
+    ensure!(losses()? == before, "something was lost while node3 slept");
+    let memory = cluster.json(1, "mem status")?.to_string();
+    ensure!(!memory.contains("given-up"), "node3 cannot share memory after its sleep: {memory}");
     cluster.sees_on(1, &own.1, 3)?;
     cluster.migrate(&guest.1, 3)?;
     eventually("the restartable job to return", SOON * 2, || {

@@ -56,6 +56,10 @@ pub(crate) struct State {
     pub(crate) down_since: BTreeMap<u32, Instant>,
     /// The disconnected peers that have been declared dead, or on which a vote is in progress.
     pub(crate) given_up: BTreeSet<u32>,
+    /// The disconnected peers whose loss is logged, although they shared no memory with this node.
+    pub(crate) missed: BTreeSet<u32>,
+    /// Since when each service that should run has not been running, by job.
+    pub(crate) idle_since: BTreeMap<u32, Instant>,
     /// The disconnected peers that were drained and announced their departure.
     pub(crate) left: BTreeSet<u32>,
     /// The peers that may still have this node in their `left`.
@@ -91,6 +95,7 @@ impl State {
         self.down_since.remove(&slot);
         self.left.remove(&slot);
         self.given_up.remove(&slot);
+        self.missed.remove(&slot);
         self.doubtful.insert(slot);
         self.up.insert(slot)
     }

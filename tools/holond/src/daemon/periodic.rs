@@ -15,6 +15,7 @@ use crate::job::lifecycle::{end, fence, logout, oom};
 use crate::job::{logs, mirror, stdio, writes};
 use crate::job_files::carry;
 use crate::lending::borrower;
+use crate::server::status;
 use crate::swap::monitor;
 use std::sync::mpsc::{channel, Receiver, TryRecvError};
 use std::sync::Arc;
@@ -180,6 +181,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             stdio::clear_set_id_of_logs();
         }
         monitor::tick(&daemon.swap);
+        status::services::tick(&daemon.cluster);
         if count % WIRE_TICKS == 0 {
             let is_up = |slot| daemon.cluster.is_up(slot);
             daemon.tunnel.watch(&daemon.node.config, &daemon.node.events, is_up);

@@ -1,7 +1,7 @@
 //! Collects the state of all nodes and the alarms, for `clusterctl status` and `node list`.
 
 pub(super) mod machines;
-mod services;
+pub(crate) mod services;
 
 use super::Api;
 use crate::cluster::agreement::FINISH;
@@ -17,6 +17,7 @@ use crate::wireguard::Handshake;
 use holon_api::rows::{ConfigRow, EncryptionRow, ModuleRow, NodeRow, Status};
 use holon_api::{NodeState, API_VERSION};
 use machines::Survey;
+use services::Remarks;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -70,6 +71,8 @@ pub(crate) fn status(api: &Arc<Api>) -> Status {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let nodes_up = count(nodes.iter().filter(|n| n.state == NodeState::Up).count());
     let jobs = api.cluster.state().jobs.all().filter(|r| !r.state().is_over()).count();
+    let Remarks { alarms: reported, mut notes } = reported(api, &nodes);
+    notes.extend(crate::cluster::service::notes(&api.cluster));
     Status {
         api_version: API_VERSION.into(),
         kind: "Status".into(),
@@ -80,8 +83,8 @@ pub(crate) fn status(api: &Arc<Api>) -> Status {
         jobs: count(jobs),
         processes: count(processes.items.len()),
         module: module_row(api),
-        alarms: alarms(api, &nodes, &encryption, &handshakes),
-        notes: crate::cluster::service::notes(&api.cluster),
+        alarms: alarms(api, &nodes, &encryption, &handshakes, reported),
+        notes,
         differences: Survey::of(&api.cluster).sentences(),
         encryption,
         other_configs: other_configs(api),
@@ -102,6 +105,7 @@ fn alarms(
     nodes: &[NodeRow],
     encryption: &EncryptionRow,
     handshakes: &[(u32, Handshake)],
+    reported: Vec<String>,
 ) -> Vec<String> {
     let mut alarms = Vec::new();
     if api.node.device.is_none() {
@@ -154,7 +158,7 @@ fn alarms(
             row.name, row.version
         ));
     }
-    alarms.extend(reported(api, nodes));
+    alarms.extend(reported);
     alarms.extend(replaced_nodes(api));
     alarms.extend(unprotected_jobs(api));
     alarms.extend(waiting_jobs(api));
@@ -167,7 +171,7 @@ fn alarms(
 }
 
 /// The problems of each node that responds, and then their effects on services.
-fn reported(api: &Api, nodes: &[NodeRow]) -> Vec<String> {
+fn reported(api: &Api, nodes: &[NodeRow]) -> Remarks {
     let up = nodes.iter().filter(|it| it.state == NodeState::Up).map(|it| it.slot);
     let replies = api.cluster.call_each(&Vec::from_iter(up), &GetCondition, QUERY_TIME);
     let (mut alarms, mut takeovers) = (Vec::new(), BTreeMap::new());
@@ -175,8 +179,9 @@ fn reported(api: &Api, nodes: &[NodeRow]) -> Vec<String> {
         alarms.extend(condition.alarms);
         takeovers.extend(condition.takeovers);
     }
-    alarms.extend(services::alarms(&api.cluster, nodes, &takeovers));
-    alarms
+    let services = services::remarks(&api.cluster, nodes, &takeovers);
+    alarms.extend(services.alarms);
+    Remarks { alarms, ..services }
 }
 
 /// Until these vote, the cluster survives fewer failures than its size suggests.
@@ -282,14 +287,14 @@ mod tests {
     fn a_removed_node_that_is_still_connected_is_an_alarm() {
         let api = crate::daemon::tests::daemon().api.clone();
         api.cluster.state().removed.insert(7);
-        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[]);
+        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[], Vec::new());
         assert!(said.iter().any(|alarm| alarm.contains("slot 7 was removed")), "{said:?}");
     }
 
     #[test]
     fn who_hears_nobody_blames_itself_alone() {
         let api = crate::daemon::tests::daemon().api.clone();
-        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[]);
+        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[], Vec::new());
         assert_eq!(said[0], "node1: no module");
         assert!(!said.iter().any(|alarm| alarm.contains("node2")), "{said:?}");
     }
@@ -302,7 +307,7 @@ mod tests {
         assert_eq!(other_configs(&api), []);
         theirs.insert("timescale".into(), "4".into());
         api.cluster.state().shared.insert(1, theirs);
-        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[]);
+        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[], Vec::new());
         let alarm = "node2 has a different nodes.toml: timescale is 4 there, 1 here";
         assert!(said.iter().any(|it| it == alarm), "{said:?}");
         assert_eq!(other_configs(&api)[0].differences, ["timescale is 4 there, 1 here"]);
@@ -311,7 +316,7 @@ mod tests {
     #[test]
     fn a_different_cpu_is_no_alarm_until_a_process_waits() {
         let api = crate::daemon::tests::daemon().api.clone();
-        let said = || alarms(&api, &nodes(&api), &EncryptionRow::default(), &[]);
+        let said = || alarms(&api, &nodes(&api), &EncryptionRow::default(), &[], Vec::new());
         let before = said();
         crate::cluster::nodes::machines::tests::describe(&api.cluster, &["avx", "avx aes"]);
         assert!(nodes(&api)[0].machine.as_ref().is_some_and(|it| it.differences.len() == 1));

@@ -5,8 +5,8 @@
 //! `lost_after_ms`. Pages stored only there are then lost and faults on them fail, pages with a
 //! second copy are replicated again, and the pages that it stored here are freed.
 //!
-//! Nothing is decided about a node with which no memory is shared, so that can simply return. A
-//! node that sleeps also keeps the pages that it has stored here.
+//! The verdict on a node with which no memory is shared is only logged, so that node can simply
+//! return. A node that sleeps also keeps the pages that it has stored here.
 //!
 //! The decision is final for that incarnation of the node. If it reconnects, it is notified and
 //! declares the notifier dead in turn. Otherwise it would keep pages that are never requested, and
@@ -17,6 +17,8 @@ use crate::cluster::membership::Sets;
 use crate::cluster::Cluster;
 use crate::host::tasks;
 use crate::rpc::{request, CallError, QUERY_TIME};
+use holon_api::rows::EventRow;
+use holon_api::EventKind;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,16 +46,48 @@ pub(crate) fn tick(cluster: &Arc<Cluster>) {
         due.map(|(slot, _)| *slot).filter(|slot| !state.given_up.contains(slot)).collect()
     };
     for slot in due {
-        if !shares_memory(cluster, slot) || !cluster.state().given_up.insert(slot) {
+        let is_shared = shares_memory(cluster, slot);
+        let is_logged = !is_shared && cluster.state().missed.contains(&slot);
+        if is_logged || !cluster.state().given_up.insert(slot) {
             continue;
         }
         let cluster = cluster.clone();
         tasks::spawn(move || {
-            if !decide(&cluster, slot) {
+            let is_dead = is_lost(&cluster, slot) && apply(&cluster, slot, is_shared);
+            if !is_dead {
                 cluster.state().given_up.remove(&slot);
             }
         });
     }
+}
+
+/// Acts on the verdict. Returns whether the node is dead for the purposes of remote memory.
+fn apply(cluster: &Cluster, slot: u32, shares_memory: bool) -> bool {
+    if shares_memory {
+        return cluster.listener().declare_dead(slot);
+    }
+    let is_new = {
+        let mut state = cluster.state();
+        state.down_since.contains_key(&slot) && state.missed.insert(slot)
+    };
+    if is_new && was_alive(cluster, slot) {
+        let reason = "a majority of the nodes has seen it down for longer than lost_after_ms; \
+                      no memory was lost";
+        cluster.node.note(EventRow {
+            kind: EventKind::NodeGivenUp.into(),
+            from: Some(cluster.node.config.name(slot)),
+            reason: Some(reason.into()),
+            ..EventRow::default()
+        });
+    }
+    false
+}
+
+/// Whether the module has been connected to a node, and has not declared it dead since.
+fn was_alive(cluster: &Cluster, slot: u32) -> bool {
+    let Some(device) = &cluster.node.device else { return false };
+    let last = device.incarnation_of(slot).ok().flatten();
+    last.is_some_and(|(incarnation, _)| device.given_up(slot) != Ok(Some(incarnation)))
 }
 
 /// Whether a verdict on a node would free or repair anything here.
@@ -70,14 +104,14 @@ fn lost_after(cluster: &Cluster) -> Duration {
     cluster.node.time(cluster.node.config.memory.lost_after)
 }
 
-/// Holds the vote and applies its result. Returns false if it has to be repeated.
-fn decide(cluster: &Arc<Cluster>, slot: u32) -> bool {
+/// Holds the vote. Returns false if it has to be repeated.
+fn is_lost(cluster: &Arc<Cluster>, slot: u32) -> bool {
     let time = lost_after(cluster);
     let request = DownFor { slot, sets: Sets::new() };
     let votes = cluster.call_each(&cluster.voters(), &request, QUERY_TIME);
     let votes = votes.iter().filter(|(_, reply)| has_missed(reply, time));
     let votes: Vec<u32> = votes.map(|(slot, _)| *slot).collect();
-    cluster.is_majority(&votes) && cluster.listener().declare_dead(slot)
+    cluster.is_majority(&votes)
 }
 
 /// Whether the voter has seen the node down for at least `time`.

@@ -5,11 +5,13 @@ use crate::cluster::nodes::vitals::{self, Fault};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::service::{self, Problem};
 use crate::cluster::Cluster;
+use crate::service::notify::PATIENCE;
 use holon_api::rows::NodeRow;
 use holon_api::service::{Health, Setting};
 use holon_api::NodeState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// What is known about the cluster, apart from the records.
 struct Facts<'a> {
@@ -20,17 +22,32 @@ struct Facts<'a> {
     takeovers: &'a BTreeMap<u32, String>,
 }
 
-pub(super) fn alarms(
+/// What `clusterctl status` says about services.
+#[derive(Default)]
+pub(super) struct Remarks {
+    pub(super) alarms: Vec<String>,
+    /// About those that start or restart as planned, which takes a while.
+    pub(super) notes: Vec<String>,
+}
+
+/// Notes since when each service has not been running. Called every second.
+pub(crate) fn tick(cluster: &Cluster) {
+    let mut state = cluster.state();
+    let idle =
+        state.jobs.all().filter(|it| siting::should_run(it) && it.state() != JobState::Running);
+    let since = |job| state.idle_since.get(&job).copied().unwrap_or_else(Instant::now);
+    let idle_since = idle.map(|it| (it.job, since(it.job))).collect();
+    state.idle_since = idle_since;
+}
+
+pub(super) fn remarks(
     cluster: &Arc<Cluster>,
     nodes: &[NodeRow],
     takeovers: &BTreeMap<u32, String>,
-) -> Vec<String> {
+) -> Remarks {
     let (has_quorum, unplaced) = (cluster.has_quorum(), siting::unplaced(cluster));
     let facts = Facts { nodes, has_quorum, unplaced, takeovers };
-    let alarm = |record: &JobRecord| {
-        let trouble = facts.trouble(record)?;
-        Some(format!("{} {trouble}", siting::label(record.job, record.name.as_deref())))
-    };
+    let patience = cluster.node.time(PATIENCE);
     let state = cluster.state();
     // These have lines of their own.
     let is_explained = |it: &JobRecord| {
@@ -39,10 +56,30 @@ pub(super) fn alarms(
             || is_unchecked && !it.state().is_over() && !it.is_in_maintenance()
     };
     let wanted = state.jobs.all().filter(|it| siting::should_run(it) && !is_explained(it));
-    wanted.filter_map(alarm).collect()
+    let mut remarks = Remarks::default();
+    for record in wanted {
+        let Some(trouble) = facts.trouble(record) else { continue };
+        let is_late = state.idle_since.get(&record.job).is_some_and(|it| it.elapsed() >= patience);
+        let is_note = facts.is_on_its_way(record) && !is_late;
+        let lines = if is_note { &mut remarks.notes } else { &mut remarks.alarms };
+        lines.push(format!("{} {trouble}", siting::label(record.job, record.name.as_deref())));
+    }
+    remarks
 }
 
 impl Facts<'_> {
+    /// Whether a service is between two runs, and nothing has failed or is in its way.
+    fn is_on_its_way(&self, record: &JobRecord) -> bool {
+        let Some(service) = &record.service else { return false };
+        let has_home = |it: &NodeRow| it.slot == record.home && it.state == NodeState::Up;
+        record.state() != JobState::Running
+            && service.health_in(record.state()) == Health::Starting
+            && self.has_quorum
+            && self.nodes.iter().any(has_home)
+            && !self.unplaced.contains_key(&record.job)
+            && !self.takeovers.contains_key(&record.job)
+    }
+
     fn trouble(&self, record: &JobRecord) -> Option<String> {
         let (job, service) = (record.job, record.service.as_ref()?);
         let home = self.nodes.iter().find(|it| it.slot == record.home);
@@ -149,6 +186,36 @@ mod tests {
         assert!(facts.trouble(&fenced).is_some_and(|it| it.ends_with("or bring node3 back")));
         fenced.change_service(|it| it.mode = Mode::Stopped);
         api.cluster.state().jobs.merge(fenced);
-        assert!(alarms(&api.cluster, &nodes, takeovers).is_empty());
+        let said = remarks(&api.cluster, &nodes, takeovers);
+        assert!(said.alarms.is_empty() && said.notes.is_empty());
+    }
+
+    #[test]
+    fn a_start_is_an_alarm_only_if_it_lasts_or_follows_a_failure() {
+        let api = crate::daemon::tests::daemon().api.clone();
+        let (cluster, nodes) = (&api.cluster, crate::server::status::nodes(&api));
+        cluster.state().up.insert(1);
+        let service = |job, state| {
+            JobRecord { service: Some(Box::default()), ..record(job, 0) }.in_state(state)
+        };
+        let mut failed = service(2, JobState::Starting);
+        failed.change_service(|it| it.failures = 1);
+        cluster.state().jobs.merge(service(1, JobState::Starting));
+        cluster.state().jobs.merge(failed);
+        let takeovers = &BTreeMap::new();
+        let counts = || {
+            tick(cluster);
+            let said = remarks(cluster, &nodes, takeovers);
+            (said.notes.len(), said.alarms.len())
+        };
+        assert_eq!(counts(), (1, 1));
+        cluster.state().idle_since.insert(1, Instant::now() - cluster.node.time(PATIENCE));
+        assert_eq!(counts(), (0, 2));
+
+        let mut facts = Facts { nodes: &nodes, has_quorum: true, unplaced: [].into(), takeovers };
+        let updated = service(3, JobState::Fenced);
+        assert!(facts.is_on_its_way(&updated));
+        facts.unplaced.insert(3, Problem::new(None, "node1: cordoned"));
+        assert!(!facts.is_on_its_way(&updated));
     }
 }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// How long an update, a failover or a restart of a daemon may take without being reported.
-const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// The most subjects in one entry of the log.
 const BATCH_MAX: usize = 32;
 

@@ -7,7 +7,7 @@ mod hook;
 
 use crate::cluster::{agreement, Cluster};
 use findings::Observer;
-pub(crate) use findings::{is_tended, works};
+pub(crate) use findings::{is_tended, works, PATIENCE};
 use holon_cluster_state::notices::{Change, Notices};
 use holon_cluster_state::{Entry, Outcome};
 use std::sync::Arc;
