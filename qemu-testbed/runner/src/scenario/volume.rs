@@ -226,9 +226,9 @@ fn restart_standby(cluster: &Cluster, since: &str) -> Result<()> {
     cluster.sh(2, &format!("! journalctl -u holond --since @{since} | {trouble}")).map(drop)
 }
 
-/// The stamp in node1's copy.
+/// The stamp in node1's copy, which is in the boot loader's inode.
 fn stamp(cluster: &Cluster) -> Result<String> {
-    cluster.sh(1, &format!("debugfs -c -R 'cat lost+found/holon-stamp' {IMAGE} | grep -a ^holon"))
+    cluster.sh(1, &format!("debugfs -c -R 'cat <5>' {IMAGE} | grep -a ^holon"))
 }
 
 /// Runs a subcommand of `volume`, after which no earlier snapshot may pass for node1's copy.

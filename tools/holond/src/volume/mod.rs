@@ -19,6 +19,7 @@ mod recovery;
 mod repair;
 mod requests;
 mod reservation;
+mod spare;
 mod stamp;
 mod stamper;
 

@@ -124,7 +124,7 @@ fn watch(cluster: &Arc<Cluster>, users: &impl Users, name: &str, id: u32) {
     WRITES.lock().remove(&id);
 }
 
-/// Whether the stamp's file was replaced. Once its old block is reused, both copies look restored.
+/// Whether the stamp has a new place. Once its old block is reused, both copies look restored.
 fn has_moved(named: &Named, own: u32, stamp: Stamp) -> bool {
     named.volume.stamps.get(&own).is_some_and(|it| it.offset != stamp.offset)
 }
@@ -147,7 +147,9 @@ fn probe(
     let (last, was_shared) = (Stamp { epoch, ..known.copied().unwrap_or_default() }, is_shared());
     WRITES.lock().insert(volume.id, Some(Instant::now()));
     let (name, device) = (named.name.clone(), named.device());
-    let result = stamper.write(&Order { init_pid, name, device, id: volume.id, last });
+    let is_mirror = matches!(volume.storage, Storage::Mirror(_));
+    let logged = is_mirror.then(|| stamp::logged_offsets(named));
+    let result = stamper.write(&Order { init_pid, name, device, id: volume.id, last, logged });
     WRITES.lock().insert(volume.id, None);
     let stamp = match result {
         Ok(stamp) => stamp?,
@@ -159,7 +161,7 @@ fn probe(
         // The file is gone and the volume is full, say. Other data may now be in its block.
         Err(_) => Stamp { epoch, count: last.count.saturating_add(1), offset: 0 },
     };
-    matches!(volume.storage, Storage::Mirror(_)).then(|| (stamp, was_shared && is_shared()))
+    is_mirror.then(|| (stamp, was_shared && is_shared()))
 }
 
 /// Finds an idle copy that was restored together with the memory of its machine, and has thus not

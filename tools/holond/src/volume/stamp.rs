@@ -1,28 +1,30 @@
 //! Writes the stamps that date a volume's content, and finds copies that were restored.
 //!
-//! A stamp is the content of a file, which the owner overwrites in place. The log has the position
-//! of its block, so a node can read the stamp of its copy without mounting or even starting it.
+//! The owner overwrites a stamp in a [spare place](super::spare) of the file system. If there is
+//! none, it uses a file, as release 0.3.0 always does. The log has the stamp's position, so a node
+//! can read the stamp of its copy without mounting or even starting it.
 
 use super::catalog::{self, Named};
 use super::device;
 use super::drbd::{Resource, Status};
+use super::spare::{self, Room, BLOCK, MAGIC};
 use crate::cluster::Cluster;
 use crate::host::sys;
 use anyhow::{bail, Context, Result};
 use holon_cluster_state::volumes::{Action, Stamp};
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags};
+use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsFd;
-use std::os::unix::fs::FileExt;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 /// Programs expect this directory in a volume, and leave it alone.
 const DIRECTORY: &str = "lost+found";
+const NAME: &str = "holon-stamp";
 const FILE: &str = "lost+found/holon-stamp";
-/// The text fits into one sector, which is written atomically. The file fills a block, so that it
-/// is not stored in its inode.
+/// The text fits into one sector, which is written atomically.
 const TEXT_LEN_MAX: usize = 64;
-const FILE_LEN: usize = 4096;
 
 const FS_IOC_FIEMAP: u32 = 0xc020_660b;
 
@@ -37,35 +39,128 @@ fn read(file: &File, id: u32, offset: u64) -> io::Result<Option<Stamp>> {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         result => result?,
     }
-    let parse = || {
-        let line = str::from_utf8(&bytes).ok()?.lines().next()?;
-        let (epoch, count) = line.strip_prefix(&format!("holon {id:08x} "))?.split_once(' ')?;
-        Some(Stamp { epoch: epoch.parse().ok()?, count: count.parse().ok()?, offset })
-    };
-    Ok(parse())
+    Ok(parse(&bytes, id, offset))
 }
 
-/// Writes the stamp that follows `last` into the file system at `top`, and syncs it.
-pub(super) fn write(top: impl AsFd, id: u32, last: Stamp) -> io::Result<Stamp> {
-    // The service's user controls the names, and must not redirect the write.
-    let open = || {
-        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-        rustix::fs::openat2(&top, FILE, flags, Mode::RUSR | Mode::WUSR, resolve)
+fn parse(bytes: &[u8], id: u32, offset: u64) -> Option<Stamp> {
+    let line = str::from_utf8(bytes.get(..TEXT_LEN_MAX)?).ok()?.lines().next()?;
+    let (epoch, count) = line.strip_prefix(&format!("holon {id:08x} "))?.split_once(' ')?;
+    Some(Stamp { epoch: epoch.parse().ok()?, count: count.parse().ok()?, offset })
+}
+
+/// The stamp that follows `last` and those that were `found`, and its text.
+fn next(id: u32, last: Stamp, found: &[Option<Stamp>]) -> (Stamp, String) {
+    let counts = found.iter().flatten().filter(|it| it.epoch == last.epoch).map(|it| it.count);
+    let (epoch, count) = (last.epoch, counts.fold(last.count, u64::max).saturating_add(1));
+    (Stamp { epoch, count, offset: 0 }, format!("holon {id:08x} {epoch} {count}\n"))
+}
+
+/// The offsets at which the log expects the stamps of a mirror's copies.
+pub(super) fn logged_offsets(named: &Named) -> Vec<u64> {
+    named.volume.stamps.values().filter(|it| **it != Stamp::GIVEN_UP).map(|it| it.offset).collect()
+}
+
+/// Durably writes the stamp that follows `last` to the mirror `device`, which is mounted at `top`.
+/// `logged` are its [`logged_offsets`].
+pub(super) fn write(
+    top: BorrowedFd<'_>,
+    device: &str,
+    id: u32,
+    last: Stamp,
+    logged: &[u64],
+) -> io::Result<Stamp> {
+    let Some(device) = spare::Device::open(device)? else {
+        return Ok(write_file(top, id, last)?.0);
     };
+    let room = device.room()?;
+    let Room::At(place) = room else {
+        let (stamp, file) = write_file(top, id, last)?;
+        let is_plain = file.metadata()?.len() == BLOCK as u64;
+        if room == Room::Vacant && is_plain && spare::hide(&file).is_ok() {
+            remove_file(top);
+        }
+        return Ok(stamp);
+    };
+    check_file_system(top)?;
+    let file = former_file(top);
+    let in_file = file.as_ref().and_then(|it| read(it, id, 0).ok()?);
+    let (stamp, text) = next(id, last, &[in_file, parse(&device.read(place)?, id, 0)]);
+    match device.write(place, &text) {
+        Err(error) if spare::is_forbidden(&error) => return Ok(write_file(top, id, stamp)?.0),
+        result => result?,
+    }
+    // Once the file's block is reused, a copy whose stamp is expected there looks restored.
+    if file.is_some() && !logged.is_empty() && logged.iter().all(|it| *it == place.offset) {
+        remove_file(top);
+    }
+    Ok(Stamp { offset: place.offset, ..stamp })
+}
+
+/// Tests a shared disk, which has only one copy and thus needs no stamp.
+pub(super) fn write_nameless(top: BorrowedFd<'_>, device: &str) -> io::Result<()> {
+    if former_file(top).is_some() {
+        remove_file(top);
+    }
+    let write = || {
+        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::openat(top, ".", flags, Mode::empty())?);
+        file.write_all_at(&[0; BLOCK], 0).and_then(|()| file.sync_data())
+    };
+    match write() {
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => spare::read_first_block(device),
+        result => result,
+    }
+}
+
+/// Fails if the file system was aborted or shut down, which a write to its device does not notice.
+/// Removing an attribute that does not exist needs a transaction, but changes nothing.
+fn check_file_system(top: BorrowedFd<'_>) -> io::Result<()> {
+    match rustix::fs::removexattr(format!("/proc/self/fd/{}", top.as_raw_fd()), "trusted.holon") {
+        Err(errno @ (Errno::IO | Errno::ROFS | Errno::SHUTDOWN)) => Err(errno.into()),
+        _ => Ok(()),
+    }
+}
+
+/// The service's user controls the names, and must not redirect the access.
+fn open(top: BorrowedFd<'_>, path: &str, flags: OFlags) -> rustix::io::Result<File> {
+    let mode = if flags.contains(OFlags::CREATE) { Mode::RUSR | Mode::WUSR } else { Mode::empty() };
+    let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+    let flags = flags | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    rustix::fs::openat2(top, path, flags, mode, resolve).map(File::from)
+}
+
+fn write_file(top: BorrowedFd<'_>, id: u32, last: Stamp) -> io::Result<(Stamp, File)> {
+    let open = || open(top, FILE, OFlags::RDWR | OFlags::CREATE);
     let create = |_| {
         // ext4 has the directory from the start.
-        let _ = rustix::fs::mkdirat(&top, DIRECTORY, Mode::RWXU);
+        let _ = rustix::fs::mkdirat(top, DIRECTORY, Mode::RWXU);
         open()
     };
-    let file = File::from(open().or_else(create)?);
-    let found = read(&file, id, 0)?.filter(|it| it.epoch == last.epoch).unwrap_or_default();
-    let (epoch, count) = (last.epoch, last.count.max(found.count).saturating_add(1));
-    let mut bytes = format!("holon {id:08x} {epoch} {count}\n").into_bytes();
-    bytes.resize(FILE_LEN, 0);
+    let file = open().or_else(create)?;
+    let (stamp, text) = next(id, last, &[read(&file, id, 0)?]);
+    // It fills a block, so that it is not stored in its inode.
+    let mut bytes = text.into_bytes();
+    bytes.resize(BLOCK, 0);
     file.write_all_at(&bytes, 0)?;
     file.sync_data()?;
-    Ok(Stamp { epoch, count, offset: position(&file).unwrap_or(0) })
+    Ok((Stamp { offset: position(&file).unwrap_or(0), ..stamp }, file))
+}
+
+/// What [`write_file`] has left, which is empty after an interrupted [`spare::hide`].
+fn former_file(top: BorrowedFd<'_>) -> Option<File> {
+    let (file, mut start) = (open(top, FILE, OFlags::RDONLY).ok()?, [0; MAGIC.len()]);
+    let len = file.read_at(&mut start, 0).ok()?;
+    (len == 0 || start == MAGIC).then_some(file)
+}
+
+/// Also removes the directory, if it was made for the file and is empty. The one that `mkfs.ext4`
+/// makes has several blocks. After a failure, the next stamp tries again.
+fn remove_file(top: BorrowedFd<'_>) {
+    let Ok(directory) = open(top, DIRECTORY, OFlags::RDONLY | OFlags::DIRECTORY) else { return };
+    let is_ours = directory.metadata().is_ok_and(|it| it.uid() == 0 && it.len() <= BLOCK as u64);
+    if rustix::fs::unlinkat(&directory, NAME, AtFlags::empty()).is_ok() && is_ours {
+        let _ = rustix::fs::unlinkat(top, DIRECTORY, AtFlags::REMOVEDIR);
+    }
 }
 
 /// The offset of a file's first block on its device.
@@ -136,7 +231,7 @@ pub(super) fn record(
 pub(super) fn renew(cluster: &Cluster, named: &Named, top: impl AsFd) -> Result<()> {
     let Some(resource) = Resource::of(&cluster.node.config, named) else { return Ok(()) };
     let last = Stamp { epoch: named.volume.epoch, ..Stamp::default() };
-    let stamp = write(top, named.volume.id, last)?;
+    let stamp = write(top.as_fd(), &named.device(), named.volume.id, last, &logged_offsets(named))?;
     record(cluster, named, stamp, resource.is(Status::is_in_sync))
 }
 
@@ -168,6 +263,10 @@ pub(super) fn require_of(cluster: &Cluster, named: &Named, node: u32) -> Result<
 }
 
 #[cfg(test)]
+#[path = "stamp_tests.rs"]
+mod mounted_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -176,7 +275,8 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let top = File::open(directory.path()).expect("opened");
         let stamp = |epoch| {
-            let stamp = write(&top, 9, Stamp { epoch, ..Stamp::default() }).expect("written");
+            let last = Stamp { epoch, ..Stamp::default() };
+            let (stamp, _) = write_file(top.as_fd(), 9, last).expect("written");
             let image = tempfile::tempfile().expect("a file");
             let block = fs::read(directory.path().join(FILE)).expect("read");
             image.write_all_at(&block, 8192).expect("written");
@@ -199,7 +299,12 @@ mod tests {
     fn a_link_does_not_redirect_the_stamp() {
         let [volume, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         std::os::unix::fs::symlink(other.path(), volume.path().join(DIRECTORY)).expect("linked");
-        assert!(write(File::open(volume.path()).expect("opened"), 9, Stamp::default()).is_err());
+        assert!(write_file(
+            File::open(volume.path()).expect("opened").as_fd(),
+            9,
+            Stamp::default()
+        )
+        .is_err());
         assert_eq!(fs::read_dir(other.path()).expect("listed").count(), 0);
     }
 
@@ -209,7 +314,8 @@ mod tests {
         holon_simkit::samples::check(
             "stamp",
             |dir| {
-                write(File::open(dir).expect("opened"), 0xbeef, stamp(40)).expect("written");
+                write_file(File::open(dir).expect("opened").as_fd(), 0xbeef, stamp(40))
+                    .expect("written");
             },
             |dir| {
                 let file = File::open(dir.join(FILE)).expect("opened");

@@ -11,6 +11,7 @@ use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -24,6 +25,8 @@ pub(super) struct Order {
     pub(super) device: String,
     pub(super) id: u32,
     pub(super) last: Stamp,
+    /// The [`stamp::logged_offsets`] of a mirror. A shared disk has none.
+    pub(super) logged: Option<Vec<u64>>,
 }
 
 /// The stamp if the job has the volume mounted, or the number of an error.
@@ -85,7 +88,10 @@ pub fn write_stamps() -> Result<()> {
 fn serve(input: impl BufRead, mut output: impl Write) -> Result<()> {
     for line in input.lines() {
         let order: Order = serde_json::from_str(&line?)?;
-        let write = |top: File| stamp::write(top, order.id, order.last);
+        let write = |top: File| match &order.logged {
+            Some(logged) => stamp::write(top.as_fd(), &order.device, order.id, order.last, logged),
+            None => stamp::write_nameless(top.as_fd(), &order.device).map(|()| order.last),
+        };
         let result = top(&order).and_then(|top| top.map(write).transpose());
         let answer: Answer = result.map_err(|it| it.raw_os_error().unwrap_or(libc::EINVAL));
         writeln!(output, "{}", serde_json::to_string(&answer)?)?;
@@ -112,7 +118,8 @@ mod tests {
     #[test]
     fn each_order_gets_one_answer_even_if_the_job_has_gone() {
         let (name, device) = ("data".into(), "/dev/null".into());
-        let order = Order { init_pid: 0, name, device, id: 9, last: Stamp::default() };
+        let order =
+            Order { init_pid: 0, name, device, id: 9, last: Stamp::default(), logged: None };
         let input = format!("{}\n", serde_json::to_string(&order).expect("encoded")).repeat(2);
         let mut output = Vec::new();
         serve(input.as_bytes(), &mut output).expect("served");
