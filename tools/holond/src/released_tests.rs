@@ -94,7 +94,7 @@ fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
 
 #[test]
 fn every_sample_has_a_test() {
-    const NAMED: [&str; 4] = ["README.md", "format-1", "format-2", "format-3"];
+    const NAMED: [&str; 5] = ["README.md", "answers", "format-1", "format-2", "format-3"];
     const FILES: &str = "addresses carried cordon kept log machines stamp stream table upgraded \
                          workspaces writes";
     for name in file_names(&samples()) {

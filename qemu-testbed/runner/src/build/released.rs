@@ -1,4 +1,4 @@
-//! Builds the packages of the previous release from its commit, for tests of an upgrade.
+//! Builds the packages of an earlier release from its commit, for tests of an upgrade.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,20 +12,32 @@ use crate::image::disk;
 use crate::ui::Step;
 use crate::{place, process};
 
-/// Release 0.2.0.
-const COMMIT: &str = "1d2af4f2";
+/// A release whose packages can be built.
+#[derive(Clone, Copy)]
+pub(crate) struct Release {
+    pub name: &'static str,
+    commit: &'static str,
+    /// What `node list` shows for its module.
+    pub cluster_version: &'static str,
+}
+
+pub(crate) const V0_2_0: Release =
+    Release { name: "0.2.0", commit: "1d2af4f2", cluster_version: "9" };
+pub(crate) const V0_3_0: Release =
+    Release { name: "0.3.0", commit: "cd5460e2", cluster_version: "10" };
+
 const CARGO_ARGS: &[&str] = &["--locked", "--target-dir=target"];
 
 /// The tools, and the module for the guests' kernel. The cache keeps them.
-pub(crate) fn packages() -> Result<Vec<PathBuf>> {
+pub(crate) fn packages(Release { commit, .. }: Release) -> Result<Vec<PathBuf>> {
     let root = disk::ensure()?.root;
-    let name = format!("released-{COMMIT}-{}", root.kernel);
+    let name = format!("released-{commit}-{}", root.kernel);
     let _lock = place::lock(&name)?;
     let kept = place::cache()?.join(&name);
     if !kept.exists() {
-        let work = place::repo().join("target/released");
-        let repo = check_out(&work)?;
-        let step = Step::start(format!("build the tools of {COMMIT}"));
+        let work = place::repo().join("target/released").join(commit);
+        let repo = check_out(commit, &work)?;
+        let step = Step::start(format!("build the tools of {commit}"));
         let tools = programs::build(&repo, programs::TOOLS, CARGO_ARGS)?;
         step.done();
         let module = module::build_from(&repo, &root)?;
@@ -45,18 +57,18 @@ pub(crate) fn packages() -> Result<Vec<PathBuf>> {
     packages::in_folder(&kept)
 }
 
-fn check_out(work: &Path) -> Result<PathBuf> {
+fn check_out(commit: &str, work: &Path) -> Result<PathBuf> {
     let (repo, archive) = (work.join("source"), work.join("source.tar"));
     fs::create_dir_all(&repo)?;
     let mut git = Command::new("git");
-    git.current_dir(place::repo()).args(["archive", "-o"]).arg(&archive).arg(COMMIT);
+    git.current_dir(place::repo()).args(["archive", "-o"]).arg(&archive).arg(commit);
     process::output(&mut git).context("a shallow clone needs `git fetch --unshallow` first")?;
     process::output(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&repo))?;
     link_packaging(&repo)?;
     Ok(repo)
 }
 
-/// The release has its packaging in another place than the one in which [`contents`] looks.
+/// Release 0.2.0 has its packaging in another place than the one in which [`contents`] looks.
 fn link_packaging(repo: &Path) -> Result<()> {
     if !contents::debian(repo).exists() {
         let dev = repo.join("tools/dev");

@@ -1,6 +1,8 @@
 //! Upgrades a cluster from the packages of the previous release, one node at a time, as the guide
 //! describes it.
 
+pub(super) mod answers;
+pub(super) mod mirror;
 pub(super) mod results;
 
 use std::path::PathBuf;
@@ -25,7 +27,11 @@ const COUNTER: &str = "--portable --restart exec --cwd / -- \
     perl -e '$| = 1; for (1..1e6) { print qq($_\\n); select undef, undef, undef, 0.2 }'";
 
 pub(crate) fn build_release() -> Result<()> {
-    build::released::packages().map(drop)
+    build::released::packages(build::released::V0_2_0).map(drop)
+}
+
+pub(crate) fn build_0_3_0() -> Result<()> {
+    build::released::packages(build::released::V0_3_0).map(drop)
 }
 
 /// A job, a checkpointed job and a service of the old release run through the whole upgrade.

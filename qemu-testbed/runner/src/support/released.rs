@@ -4,7 +4,9 @@ use anyhow::{ensure, Result};
 
 use super::cluster::{eventually, Cluster, SOON};
 use crate::build;
+use crate::build::released::{self, Release};
 use crate::image::template;
+use crate::instance::control::NodeState;
 use crate::instance::ready;
 use crate::ui::Step;
 
@@ -14,8 +16,13 @@ pub(crate) const NO_STATE: &str = "find /var/lib/holon -mindepth 1 ! -name wireg
 
 /// `prepare` is the command that sets up the state of each node.
 pub(crate) fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
-    let packages = build::released::packages()?;
-    let step = Step::start("install the previous release");
+    install(cluster, released::V0_2_0, prepare)
+}
+
+/// Like [`install_old`], for any release.
+pub(crate) fn install(cluster: &mut Cluster, release: Release, prepare: &str) -> Result<()> {
+    let packages = released::packages(release)?;
+    let step = Step::start(format!("install release {}", release.name));
     for node in 1..=cluster.len() {
         cluster.sh(node, UNLOAD)?;
         cluster.sh(node, prepare)?;
@@ -23,9 +30,25 @@ pub(crate) fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
     ready::on_all(cluster.instance(), |own, node| template::install(&own.ssh(node)?, &packages))?;
     ready::start_daemons(cluster.instance())?;
     let version = cluster.json(1, "node list")?["items"][0]["version"].clone();
-    ensure!(version == "9", "the old module has version {version}");
+    ensure!(version == release.cluster_version, "the old module has version {version}");
     step.done();
     is_healthy(cluster)
+}
+
+/// Undoes [`install`] with a new cluster of this release. The last node may be in any state.
+pub(crate) fn start_over(cluster: &mut Cluster) -> Result<()> {
+    let (last, packages) = (cluster.len(), build::last()?);
+    if cluster.instance().status()?.nodes[last - 1] != NodeState::Off {
+        cluster.kill(last)?;
+    }
+    for node in 1..last {
+        cluster.sh(node, &format!("{UNLOAD} && {NO_STATE}"))?;
+    }
+    for node in 1..last {
+        template::install(&cluster.instance().ssh(node)?, &packages)?;
+        cluster.sh(node, "systemctl start --no-block holond")?;
+    }
+    cluster.start(last)
 }
 
 pub(crate) fn has_log(cluster: &Cluster) -> Result<()> {
