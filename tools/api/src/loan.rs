@@ -33,8 +33,11 @@ pub enum LoanRequest {
 /// What a lender has room for.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Offer {
-    /// Its host name. The cluster records the name of its ssh key instead, if that has one.
+    /// Its host name.
     pub lender: String,
+    /// The name of its ssh key. The node that it is connected to sets this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     /// The most memory that the job may be using.
     pub memory_bytes: u64,
     /// The most disk space that it may need.

@@ -81,6 +81,9 @@ pub struct ProcessRow {
     /// Set if its job is displaced, and one of its threads waits for the job's return.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<WaitsFor>,
+    /// If it runs at a lender, the name of that lender's key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lender_key: Option<String>,
 }
 
 /// A system call that waits for the node which has its job's files.
@@ -226,9 +229,12 @@ pub struct JobRow {
     /// Whether a lender may run it.
     #[serde(skip_serializing_if = "is_default")]
     pub may_leave: bool,
-    /// While its state is `lent`, the name of its lender's key, or else the lender's host name.
+    /// While its state is `lent`, the host name that its lender has given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lender: Option<String>,
+    /// The name of that lender's key, which it cannot choose.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lender_key: Option<String>,
     /// How often its home has moved.
     #[serde(skip_serializing_if = "is_default")]
     pub moves: u32,
@@ -310,6 +316,9 @@ pub struct EventRow {
     /// The age of the job's last checkpoint, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub age_ms: Option<u64>,
+    /// If `from` or `to` is a lender, the name of its key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lender_key: Option<String>,
     /// Grows by one with each event of the node that says it.
     pub seq: u64,
 }

@@ -19,6 +19,7 @@ fn process() -> ProcessRow {
         command: "sh -c true".into(),
         cpu_ms: None,
         waits_for: None,
+        lender_key: None,
     }
 }
 

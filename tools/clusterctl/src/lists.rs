@@ -181,7 +181,10 @@ pub(crate) fn checkpoint(it: &StoredCheckpoint) -> String {
 fn checkpoints(row: &JobRow) -> String {
     let lines = [
         match &row.lender {
-            Some(lender) => Some(format!("  runs at the lender {lender}\n")),
+            Some(lender) => {
+                let key = row.lender_key.as_ref().map(|key| format!(", whose key is {key}"));
+                Some(format!("  runs at the lender {lender}{}\n", key.unwrap_or_default()))
+            }
             None => row.may_leave.then(|| "  may leave for a lender\n".into()),
         },
         row.checkpoint_every_ms.map(|ms| format!("  checkpoints every {}\n", text::period(ms))),

@@ -30,6 +30,9 @@ fn event(row: &EventRow) -> String {
     if let Some(bytes) = row.new_bytes {
         out += &format!(" new {}", size(bytes));
     }
+    if let Some(key) = &row.lender_key {
+        out += &format!(" key {key}");
+    }
     if let Some(ms) = row.age_ms {
         out += &format!(" age {}", period(ms));
     }

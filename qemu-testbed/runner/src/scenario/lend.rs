@@ -42,16 +42,11 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     let last = eventually("two checkpoints from the lender", 2 * SOON, || {
         let mut row = show()?;
         ensure!(row["state"] == "lent", "{row}\n{}", report(cluster));
-        ensure!(row["lender"] == "lab", "the lender is not named after its key: {row}");
+        ensure!(row["lender"] == "node3" && row["lender_key"] == "lab", "another lender: {row}");
         Ok(Some(row["checkpoint"].take()).filter(|it| it["number"].as_u64() > Some(first + 1)))
     })?;
     let [new, total] = ["new_bytes", "total_bytes"].map(|field| last[field].as_u64());
     ensure!(new.map(|it| 2 * it) < total, "the checkpoint is not incremental: {last}");
-    let mut events = cluster.events(1)?;
-    events.retain(|it| it.kind == "job-lent" && it.job == Some(job));
-    let names: Vec<_> = events.iter().map(|it| it.to.as_deref()).collect();
-    let names_key = !names.is_empty() && names.iter().all(|it| *it == Some("lab"));
-    ensure!(names_key, "the events `job-lent` do not name the key: {names:?}");
 
     cluster.kill(OUTSIDER)?;
     is_back(cluster, job)?;

@@ -235,6 +235,7 @@ impl JobRecord {
             state: self.lender().map_or(name, |_| "lent").into(),
             may_leave: self.checkpoints.may_leave,
             lender: self.lender().map(String::from),
+            lender_key: self.lender_key(),
             processes,
             main: (pid != 0).then_some(ProcessId { job: self.job, pid }),
             restarts: self.restarts().saturating_sub(self.moves),

@@ -149,6 +149,7 @@ impl Absence {
             user: record.account.name.clone(),
             home: home.into(),
             node: format!("lender:{lender}"),
+            lender_key: record.lender_key(),
             state: row.state,
             local_bytes: row.local_bytes.min(AMOUNT_MAX),
             command: printable(row.command),

@@ -11,7 +11,7 @@ use holon_api::{ApiError, Code};
 
 const WHAT: &str = "cannot serve the lender";
 
-/// The lender is recorded under the name of its `key`, which it cannot choose.
+/// The lender is recorded with the name of its `key`, which it cannot choose.
 pub(super) fn serve(
     api: &Api,
     connection: &Connection,
@@ -23,8 +23,8 @@ pub(super) fn serve(
     let broken = |error: std::io::Error| ApiError::new(Code::Failure, WHAT, error);
     while let Some(frame) = connection.receive_within(REQUEST_LEN_MAX).map_err(broken)? {
         let mut request: LoanRequest = frame.value;
-        if let (LoanRequest::Take(offer), Some(key)) = (&mut request, &key) {
-            offer.lender.clone_from(key);
+        if let LoanRequest::Take(offer) = &mut request {
+            offer.key.clone_from(&key);
         }
         let sent = match borrower::relay(&api.lending, caller.uid, request, &frame.blob) {
             Ok((reply, blob)) => connection.send_with(&Reply::Loan(reply), &blob, &[]),

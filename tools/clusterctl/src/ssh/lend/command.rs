@@ -233,6 +233,7 @@ impl Visit<'_> {
             any_software: machine.any_software,
             skip: self.shared.state.lock().skipped.clone(),
             cpu_features: machine.tenant.cpu_features,
+            key: None,
         };
         match self.borrower()?.ask(&LoanRequest::Take(offer))? {
             LoanReply::Granted(grant) if machine.any_software => {

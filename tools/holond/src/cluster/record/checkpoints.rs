@@ -48,6 +48,9 @@ pub(crate) struct Checkpoints {
     pub(crate) stream: Option<Stream>,
     /// Whether a lender may run the job.
     pub(crate) may_leave: bool,
+    /// The name of the key with which its last lender was connected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lender_key: Option<String>,
     /// Its latest loan, which may be over.
     pub(crate) lent: Option<Lent>,
     /// The latest attempt to continue the job from a checkpoint.
@@ -280,6 +283,11 @@ impl JobRecord {
     pub(crate) fn lender(&self) -> Option<&str> {
         let lent = self.checkpoints.lent.as_ref().filter(|it| it.run == self.restarts())?;
         (self.state() == JobState::Running).then_some(lent.lender.as_str())
+    }
+
+    /// The name of the key of its [`Self::lender`].
+    pub(crate) fn lender_key(&self) -> Option<String> {
+        self.lender().and_then(|_| self.checkpoints.lender_key.clone())
     }
 
     /// Whether it is lost, and its checkpoint is still kept for `clusterctl restore`.

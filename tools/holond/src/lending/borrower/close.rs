@@ -66,6 +66,7 @@ pub(super) fn take_back(it: &Lending, loan: &Loan, reason: &str, detail: Option<
             kind: EventKind::JobReturned.into(),
             job: Some(job),
             from: record.lender().map(String::from),
+            lender_key: record.lender_key(),
             reason: Some(explained),
             object: detail,
             ..EventRow::default()

@@ -73,12 +73,13 @@ pub(super) fn lend(it: &Lending, job: u32, offer: &Offer) -> Option<Grant> {
             return None;
         }
         let is_plain = |c: &char| c.is_ascii_alphanumeric() || "-_.@".contains(*c);
-        let lender: String = offer.lender.chars().filter(is_plain).take(NAME_LEN_MAX).collect();
+        let plain = |name: &str| name.chars().filter(is_plain).take(NAME_LEN_MAX).collect();
+        let (lender, key): (String, _) = (plain(&offer.lender), offer.key.as_deref().map(plain));
         if !suits_cpu(it, job, (offer, &lender), work) {
             return None;
         }
         let absence = it.jobs.absences.begin(&record);
-        let result = Departure { it, record, lender: &lender, absence, progress }.run();
+        let result = Departure { it, record, lender: &lender, key: &key, absence, progress }.run();
         let kind = if result.is_ok() {
             work.chain = None;
             it.loans.failures.lock().remove(&job);
@@ -92,6 +93,7 @@ pub(super) fn lend(it: &Lending, job: u32, offer: &Offer) -> Option<Grant> {
             kind: kind.into(),
             job: Some(job),
             to: Some(lender),
+            lender_key: key,
             reason: (offer.any_software && result.is_ok())
                 .then(|| "its packages may differ".into()),
             object: result.as_ref().err().map(|error| format!("{error:#}")),
@@ -119,6 +121,7 @@ pub(super) fn suits_cpu(
             job: Some(job),
             to,
             object: Some(why),
+            lender_key: offer.key.clone(),
             ..Default::default()
         });
     }
@@ -172,6 +175,7 @@ struct Departure<'a> {
     it: &'a Lending,
     record: JobRecord,
     lender: &'a str,
+    key: &'a Option<String>,
     absence: Arc<Mutex<Absence>>,
     progress: Progress<'a>,
 }
@@ -233,6 +237,7 @@ impl Departure<'_> {
         it.cluster.change_job(job, |now| {
             if now.apply(run, Event::Started { pid: 0 }).is_ok() {
                 now.checkpoints.lent = Some(Lent { run, lender: self.lender.into() });
+                now.checkpoints.lender_key.clone_from(self.key);
             }
         });
         let loan = Arc::new(Loan {
