@@ -56,7 +56,8 @@ cluster() {
     ask 'with_mounts "mount -t tmpfs none /etc/holon" "holond check"'
     ask 'with_mounts "mount -t tmpfs none /run && touch /run/.containerenv" "holond check"'
     install -m 600 /etc/holon/nodes.toml private.toml
-    ask 'with_mounts "mount --bind private.toml /etc/holon/nodes.toml" "setpriv --reuid user holond check"'
+    unreadable='mount --bind private.toml /etc/holon/nodes.toml'
+    ask 'with_mounts "$unreadable" "setpriv --reuid user holond check"'
 }
 
 job() {
@@ -134,7 +135,8 @@ service() {
 # Starts the jobs that the loss of node3 will hit.
 doomed() {
     clusterctl run -d --on node3 --no-balance --name homeless -- sleep 9998 >homeless.job
-    (clusterctl run --on node3 --no-balance -- sleep 9997; echo $? >attached) &>/dev/null </dev/null &
+    (clusterctl run --on node3 --no-balance -- sleep 9997; echo $? >attached) \
+        &>/dev/null </dev/null &
     await 60 '[ "$(clusterctl ps | grep -c "sleep 999[78]")" = 2 ]'
 }
 

@@ -37,10 +37,13 @@ pub fn amend<'a>(arguments: &[u8], environment: &'a [u8]) -> Option<Amended<'a>>
         return Some(Amended { parts, is_longer: true });
     };
     let (before, value) = environment.split_at_checked(start)?;
+    if value.starts_with(DIRECTORY) {
+        return None;
+    }
     // An empty entry would mean the working directory, so the directory stands in for it.
     let filler = if value.starts_with(b"\0") { DIRECTORY } else { b"" };
     let parts = [before, DIRECTORY, b":", filler, value, b""];
-    (!value.starts_with(DIRECTORY)).then_some(Amended { parts, is_longer: false })
+    Some(Amended { parts, is_longer: false })
 }
 
 /// The offset of a variable's value.

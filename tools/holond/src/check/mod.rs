@@ -73,7 +73,7 @@ fn check_file(host: &Host, is_optional: bool, report: &mut Report) -> (Verdict, 
     if !host.is_node() {
         if !is_optional {
             log::error!(
-                "{} does not exist; before `clusterctl init` or `join`, run `holond check --machine`",
+                "{} does not exist; to check only the machine, run `holond check --machine`",
                 config::PATH
             );
         }

@@ -112,7 +112,7 @@ impl Device {
     }
 }
 
-/// Whether the kernel allows no writes to a mounted device. It refuses either the open or the write.
+/// Whether the kernel forbids writes to a mounted device. It refuses the open or the write.
 pub(super) fn is_forbidden(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EBUSY | libc::ETXTBSY | libc::EPERM | libc::EACCES))
 }
