@@ -82,6 +82,17 @@ def keyrings() -> None:
     assert sh(f'{RUN} --cwd / --uid nobody -- python3 -S -c "{search}"') == "False\n"
 
 
+def root_directory() -> None:
+    """A job would not have the files of a caller under chroot."""
+    top, parts = DIR / "root", ("", "proc", "run")
+    top.mkdir()
+    for part in parts:
+        sh(f"mount --bind --make-private /{part} {top}/{part}")
+    said = sh(f"chroot {top} {RUN} -- true 2>&1; echo status $?")
+    sh(f"umount -R {top}")
+    assert "separate root directory" in said and "status 125" in said, said
+
+
 def prepare_build() -> str:
     """Returns a build whose compilers wait for each other, so that some have to be placed."""
     user("cp /bin/dash cc1; rm -f began.*; printf '%s\\n' 'all: 1 2 3 4' '1 2 3 4:' "
@@ -125,7 +136,7 @@ def cron() -> None:
 
 
 CASES = {it.__name__: it for it in (descriptors, relayed_input, detached_input, signals, keyrings,
-                                    systemd, cron)}
+                                    root_directory, systemd, cron)}
 if __name__ == "__main__":
     failures = []
     with directory():

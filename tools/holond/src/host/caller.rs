@@ -22,14 +22,20 @@ use std::sync::Arc;
 
 /// The PID of a process that is in the machine's initial namespaces.
 const MACHINE: i32 = 1;
-/// The namespaces that a caller must share with the machine to start a job.
-pub(crate) const OF_A_JOB: &[Kind] = &[USERS, PIDS, ("mount", "mnt"), ("network", "net")];
+/// What a caller must share with the machine to start a job.
+pub(crate) const OF_A_JOB: &[Kind] = &[
+    USERS,
+    PIDS,
+    ("mount namespace", "ns/mnt"),
+    ("network namespace", "ns/net"),
+    ("root directory", "root"),
+];
 /// The namespaces that a caller must share with the machine for its UID to be trusted.
 pub(crate) const OF_A_USER: &[Kind] = &[USERS, PIDS];
-const USERS: Kind = ("user", "user");
-const PIDS: Kind = ("pid", "pid");
+const USERS: Kind = ("user namespace", "ns/user");
+const PIDS: Kind = ("pid namespace", "ns/pid");
 
-/// A kind of namespace: its name in messages, and its name in `/proc/PID/ns`.
+/// A kind of namespace, or the root directory: its name in messages, and its link in `/proc/PID`.
 type Kind = (&'static str, &'static str);
 
 /// The process that connected to the socket.
@@ -161,7 +167,7 @@ impl Caller {
         match self.stray(socket, kinds, inits)? {
             None => Ok(()),
             Some(kind) => bail!(
-                "the caller is in a separate {kind} namespace (a container or a sandboxed \
+                "the caller is in a separate {kind} (a container or a sandboxed \
                  service), and the request would take effect outside it"
             ),
         }
@@ -175,7 +181,7 @@ impl Caller {
         kinds: &[Kind],
         inits: &[i32],
     ) -> Result<Option<&'static str>> {
-        let of = |pid: i32, kind: &str| fs::read_link(format!("/proc/{pid}/ns/{kind}"));
+        let of = |pid: i32, kind: &str| fs::read_link(format!("/proc/{pid}/{kind}"));
         let own: Result<Vec<_>, _> = kinds.iter().map(|(_, kind)| of(self.pid, kind)).collect();
         let own = own.context("cannot read the caller's namespaces")?;
         self.ensure_alive(socket)?;
