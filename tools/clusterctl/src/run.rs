@@ -21,6 +21,7 @@ use crate::{client, env, output, protect, service, signals, sys, trace};
 use control::Control;
 use holon_api::arg::Arg;
 use holon_api::cpu_count::Environment;
+use holon_api::frame::Connection;
 use holon_api::inherit::Granted;
 use holon_api::request::{
     Attach, Reply, Request, Resources, Restart, RunSpec, WindowSize, REQUEST_LEN_MAX,
@@ -261,6 +262,7 @@ impl Client {
                 Reply::StdinTaken => self.link.input_taken(),
                 Reply::Progress { line } => self.tell(&line),
                 Reply::Exited { status, note, again } => {
+                    self.warn_after_exit(&connection);
                     return Ok(End::Exited { status, note, lost: again });
                 }
                 Reply::Cut { why } => {
@@ -274,6 +276,22 @@ impl Client {
                         ApiError::new(Code::RunFailed, "lost contact with the job", why).into()
                     );
                 }
+            }
+        }
+    }
+
+    /// Prints the warnings for a short command, whose exit has overtaken the report of its start.
+    fn warn_after_exit(&mut self, connection: &Connection) {
+        let has_any = |it: &Warnings| !it.lines(Granted::default()).is_empty();
+        let Some(warnings) = self.warnings.take().filter(has_any) else { return };
+        while let Ok((reply, _)) = client::receive(connection) {
+            match reply {
+                Reply::Inherited(granted) => self.granted = granted,
+                Reply::Started { job, .. } => {
+                    self.job = Some(job);
+                    return warnings.lines(self.granted).iter().for_each(|line| self.tell(line));
+                }
+                _ => {}
             }
         }
     }

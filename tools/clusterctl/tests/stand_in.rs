@@ -165,6 +165,20 @@ fn status_ends_with_another_code_when_something_is_wrong() {
 }
 
 #[test]
+fn a_warning_is_printed_even_if_the_exit_overtakes_the_start() {
+    let daemon = StandIn::new();
+    let mut command = daemon.tool(&["run", "--restart", "exec", "--", "true"]);
+    let (input, mut writer) = std::io::pipe().expect("a pipe");
+    std::io::Write::write_all(&mut writer, b"data").expect("written");
+    let child = command.stdin(input).spawn().expect("started");
+    let (connection, _) = daemon.asked();
+    exited(&connection, 0, None, false);
+    started(&connection, false);
+    let (status, said) = outcome(child);
+    assert!(status == Some(0) && said.contains("cannot repeat"), "{status:?}: {said}");
+}
+
+#[test]
 fn a_job_outlives_the_daemon() {
     let daemon = StandIn::new();
     let child = daemon.tool(&["run", "--", "make"]).spawn().expect("started");

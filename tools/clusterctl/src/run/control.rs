@@ -70,6 +70,9 @@ struct State {
     is_lazy: bool,
     /// Whether the command is a background job on its terminal.
     in_background: bool,
+    /// Set when it has been there, until its next stop for the terminal. The report of such a stop
+    /// may arrive after the command has been moved to the foreground.
+    may_lack_terminal: bool,
     /// Whether this process cannot be stopped, because its shell has gone.
     is_orphaned: bool,
     raw: Option<Raw>,
@@ -83,9 +86,11 @@ impl Control {
         signals: &SigSet,
     ) -> nix::Result<Arc<Self>> {
         let inherited = spec.inherited.as_deref().cloned().unwrap_or_default();
+        let in_background = inherited.job_control.is_some_and(|it| it.in_background);
         let state = State {
             is_lazy: inherited.descriptors.iter().any(|number| *number <= 2),
-            in_background: inherited.job_control.is_some_and(|it| it.in_background),
+            in_background,
+            may_lack_terminal: in_background,
             ..State::default()
         };
         let control = Arc::new(Self {
@@ -161,7 +166,8 @@ impl Control {
         self.link.has_output();
         let mut state = self.state.lock();
         let needs_terminal = self.has_terminal && [libc::SIGTTIN, libc::SIGTTOU].contains(&signal);
-        if needs_terminal && state.in_background {
+        if needs_terminal && state.may_lack_terminal {
+            state.may_lack_terminal = state.in_background;
             state.is_lazy = false;
             if terminal::is_foreground() {
                 return self.resume(&mut state);
@@ -193,6 +199,7 @@ impl Control {
         let wanted = is_ours || state.is_orphaned;
         if state.granted.job_control && state.in_background == wanted {
             state.in_background = !wanted;
+            state.may_lack_terminal = true;
             self.link.say(&RunInput::Foreground { wanted });
         }
     }
