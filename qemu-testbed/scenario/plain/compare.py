@@ -23,7 +23,7 @@ FILES = "<deck 5<deck"
 # A value for each option of `run`. Those that share an entry are tried together.
 OPTIONS = [
     "--env ADDED=1 --env-file variables --cwd /usr --memory 200M --cpus 1 --name probe",
-    "--balance --node-cpus --trace trace.json --trace-interval 1s --restart exec",
+    "--balance --node-cpus --trace trace.json --trace-interval 1s --restart exec --accept-loss",
     "--no-balance --on node2 --cwd /usr",
     "--on node2 --cwd /usr --detach",
     "--tty",
@@ -96,7 +96,7 @@ def starters(shell: Shell) -> dict[str, Callable[[str], str]]:
 
 def by_starter() -> None:
     shell = Shell.plain(DIR)
-    shell.run("stty iutf8 -ixon erase ^H")
+    shell.run("export -n PS1; stty iutf8 -ixon erase ^H")
     probe = f"{ABOUT} around 1"
     for name, start in starters(shell).items():
         plain = parse(start(probe))

@@ -15,10 +15,11 @@ DIFFERENCES: dict[str, dict[str, str]] = {
         "--env": "env.ADDED", "--env-file": "env.ADDED", "--uid": "env.HOME env.USER env.LOGNAME "
         "env.SHELL", "--via": "env.*"},
     "Working directory": {"--cwd": "/proc/self/cwd"},
-    "Files": {"portable": "path.*"},
+    "Files": {"portable": "path.*", "--on": "path./tmp/*"},
     "User, groups and login UID": {"--via": "/proc/self/loginuid"},
     "Resource limits": {"--via": "limit-*"},
-    "Confinement": {"--may-leave": "NoNewPrivs: Seccomp: Seccomp_filters:"},
+    "Confinement": {"portable": "NoNewPrivs:", "--via": "NoNewPrivs:",
+                    "--may-leave": "Seccomp: Seccomp_filters:"},
     "Standard input": {"-d": "fd.0.* input", "--on": "fd.0.*", "--via": "fd.0.*", "-t": "input"},
     "Standard output and error": {"-d": "fd.[12].*", "--on": "fd.[12].*", "--via": "fd.[12].*",
                                   "unit": "fd.[12].*"},

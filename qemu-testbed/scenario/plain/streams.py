@@ -31,8 +31,8 @@ def descriptors() -> None:
     same_as_plain("@./script one")
     user(f"{RUN} -- ./binary", 126)
     for options in ("-d", "--on node2 --cwd /"):
-        assert "descriptor 5" in user(f"{RUN} {options} -- true 5</dev/null")[1]
-    assert "CPU affinity" in user(f"taskset 1 {RUN} -- true")[1]
+        assert "descriptor 5" in user(f"{RUN} {options} -- true 5</dev/null")[1], options
+    assert "CPU affinity" in user(f"taskset 1 {RUN} -- true")[1], "no warning under taskset"
     user("echo 'TITLE=shop  # checked' >variables")
     output, warnings = user(f"{RUN} --env-file variables -- printenv TITLE")
     assert output == "shop  # checked\n" and "variables, line 1" in warnings, warnings
