@@ -312,10 +312,7 @@ impl JobRecord {
             Event::RestartFailed { status: 0 } => return self.exit(EXIT_NODE_LOST, false),
             Event::RestartFailed { status } => return self.exit(status, false),
             Event::ProcessesLost(processes) => return self.add_losses(processes),
-            Event::Orphans { node, pids } => {
-                self.set_orphans(node, pids);
-                return &[Effect::Store];
-            }
+            Event::Orphans { node, pids } => return self.set_orphans(node, pids),
             Event::Finished => return self.end(JobState::Ended),
             Event::Terminated { status } => {
                 life.status.get_or_insert(status);

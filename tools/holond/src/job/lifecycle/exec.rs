@@ -124,23 +124,33 @@ pub(crate) fn start(
         .map_err(|error| refuse(format!("cannot set up its standard streams: {error}")))?;
     start::set_env(jobs, &mut spec, &record);
 
-    jobs.execs.table().starting += 1;
     let raw: Vec<_> = command.iter().map(AsRawFd::as_raw_fd).collect();
-    let spawned =
-        start::spawn(jobs, &init, &spec, &account, &raw).map(|pid| ProcessId { job, pid });
-    let running = Command::new(&session, &record);
+    let spawn =
+        || start::spawn(jobs, &init, &spec, &account, &raw).map(|pid| ProcessId { job, pid });
+    let process = watch(jobs, Command::new(&session, &record), spawn)?;
+    spec.inherited.take_if(|_| !init.inherits());
+    Ok(Started::with(process, session.id, &spec))
+}
+
+/// Starts a command with `spawn`, and sees to it that its exit is not missed.
+fn watch(
+    jobs: &Arc<Jobs>,
+    running: Command,
+    spawn: impl FnOnce() -> Result<ProcessId, ApiError>,
+) -> Result<ProcessId, ApiError> {
+    jobs.execs.table().starting += 1;
+    let spawned = spawn();
     let mut table = jobs.execs.table();
     table.starting -= 1;
     match spawned.as_ref().map(|process| (process, table.early.remove(process))) {
         Ok((process, Some(status))) => finish(jobs, running, *process, status),
         Ok((process, None)) => drop(table.running.insert(*process, running)),
-        Err(_) => jobs.sessions.discard(session.id),
+        Err(_) => jobs.sessions.discard(running.session.id),
     }
     if table.starting == 0 {
         table.early.clear();
     }
-    spec.inherited.take_if(|_| !init.inherits());
-    spawned.map(|process| Started::with(process, session.id, &spec))
+    spawned
 }
 
 /// Shells and `tmux` look these directories up when they start, and would wait at a stub.

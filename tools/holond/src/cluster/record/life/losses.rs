@@ -122,7 +122,7 @@ impl JobRecord {
         known.map_or(&[][..], |(_, known)| known) == pids
     }
 
-    pub(super) fn set_orphans(&mut self, node: String, mut pids: Vec<u32>) {
+    pub(super) fn set_orphans(&mut self, node: String, mut pids: Vec<u32>) -> Effects {
         pids.truncate(NAMED_MAX);
         let orphans = &mut self.losses_mut().orphans;
         if pids.is_empty() {
@@ -130,6 +130,7 @@ impl JobRecord {
         } else {
             orphans.insert(node, pids);
         }
+        &[Effect::Store]
     }
 
     /// Replaces the status 0 of a command whose job has lost work. That is done in the record, so
