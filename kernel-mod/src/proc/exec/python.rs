@@ -18,7 +18,7 @@ pub(crate) fn amend(bprm: &Bprm<'_>) -> Result {
     let Ok(old) = bprm.strings(ARGS_LEN_MAX) else { return Ok(()) };
     let Some(new) = python::amend(old.arguments(), old.environment()) else { return Ok(()) };
     let parts = || [old.arguments()].into_iter().chain(new.parts);
-    let Ok(mut bytes) = zeroed_vec::<u8>(parts().map(<[u8]>::len).sum()) else { return Ok(()) };
+    let Ok(mut bytes) = zeroed_vec(parts().map(<[u8]>::len).sum()) else { return Ok(()) };
     for (to, from) in bytes.iter_mut().zip(parts().flatten()) {
         *to = *from;
     }
