@@ -81,7 +81,7 @@ static int trial_init(struct subprocess_info *info, struct cred *new)
 		return fd;
 	}
 	fd_install(fd, file);
-	/* NFS and FUSE may refuse root. Its permitted capabilities keep the user from tracing it. */
+	/* NFS and FUSE may refuse root. The permitted capabilities keep tracers away. */
 	new->uid = new->euid = new->suid = new->fsuid = caller->fsuid;
 	new->gid = new->egid = new->sgid = new->fsgid = caller->fsgid;
 	new->cap_effective = cap_intersect(caller->cap_effective, new->cap_permitted);
