@@ -13,7 +13,7 @@ from pathlib import Path
 import login
 from common import DIR, begin, directory, unit, user
 from differences import DIFFERENCES, VARYING, check_reference, explain, matches
-from shell import Shell
+from shell import CTRL_Z, Shell, await_state
 from stage import AS_USER, eventually, sh
 
 ABOUT = "/usr/lib/holon-testbed/about"
@@ -96,13 +96,19 @@ def starters(shell: Shell) -> dict[str, Callable[[str], str]]:
 
 def by_starter() -> None:
     shell = Shell.plain(DIR)
-    shell.run("export -n PS1; stty iutf8 -ixon erase ^H")
+    shell.run("export -n PS1; HOME=/home/user; stty iutf8 -ixon erase ^H")
     probe = f"{ABOUT} around 1"
     for name, start in starters(shell).items():
         plain = parse(start(probe))
         compare(plain, parse(start(f"clusterctl run -- {probe}")), name)
         if name != "shell-pipeline":
             compare(plain, parse(log_of(start(f"clusterctl run -d -- {probe}"))), f"{name} -d")
+    # This needs the ssh account, so it is not in control.py.
+    shell.start("clusterctl --via user@127.0.0.1 run -- sleep 9209 >/dev/null", "sleep 9209")
+    shell.run(CTRL_Z, "Stopped")
+    await_state("sleep 9209", "stopped")
+    shell.start("fg", "sleep 9209")
+    shell.interrupt()
     shell.end()
 
 

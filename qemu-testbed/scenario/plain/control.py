@@ -33,6 +33,16 @@ def stopping(shell: Shell) -> None:
         await_state("sleep 9201")
 
 
+def blocked_output(shell: Shell) -> None:
+    """Ctrl-Z gives a prompt even if nothing reads the relayed output, as with a pager."""
+    shell.start("clusterctl run --on node2 --cwd / -- yes | sleep 9208", "yes")
+    shell.run(CTRL_Z, "Stopped")
+    await_state("yes", "stopped")
+    shell.start("fg", "yes")
+    shell.run(CTRL_C)
+    await_state("yes")
+
+
 def background(shell: Shell) -> None:
     """A job in the background runs until it reads, and never takes the shell's input."""
     shell.run(f"{RUN} sleep 9202 &")
@@ -99,7 +109,8 @@ def hangup(_: Shell) -> None:
 if __name__ == "__main__":
     with directory():
         outer = Shell.plain(DIR)
-        for case in (stopping, background, from_the_job, interrupt, nested_shell, hangup):
+        for case in (stopping, blocked_output, background, from_the_job, interrupt, nested_shell,
+                     hangup):
             print(case.__name__, file=sys.stderr, flush=True)
             case(outer)
         outer.end()

@@ -32,6 +32,8 @@ def descriptors() -> None:
     user(f"{RUN} -- ./binary", 126)
     for options in ("-d", "--on node2 --cwd /"):
         assert "descriptor 5" in user(f"{RUN} {options} -- true 5</dev/null")[1], options
+    assert "descriptor 5" in user(f"{RUN} --restart exec -- true 5<script")[1], "a restart"
+    assert "5<&-" in user(f"{RUN} -- true 5<>/dev/udp/127.0.0.1/9")[1], "a socket"
     assert "CPU affinity" in user(f"taskset 1 {RUN} -- true")[1], "no warning under taskset"
     user("echo 'TITLE=shop  # checked' >variables")
     output, warnings = user(f"{RUN} --env-file variables -- printenv TITLE")
@@ -45,6 +47,7 @@ def relayed_input() -> None:
     same_as_plain(f"cat list | {loop}", ELSEWHERE)
     same_as_plain("seq 50000 | { @dd bs=1000 count=100 iflag=fullblock status=none | cksum; "
                   "cksum; }", ELSEWHERE)
+    user(f"{ELSEWHERE} -- cat </proc/uptime")
     assert "bytes of input" in user(f"{RUN} -t -- sleep 2 <list")[1]
 
 
@@ -71,6 +74,7 @@ def signals() -> None:
     assert client.stdout.readline() == "alarm\n"
     sh(f"kill -34 {client.pid}")
     assert client.wait() == 7
+    user(f"{RUN} -- sh -c 'kill -34 $$'", 128 + 34)
 
 
 def keyrings() -> None:

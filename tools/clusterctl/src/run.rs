@@ -231,7 +231,7 @@ impl Client {
 
     /// Writes what the command writes, until it ends or we lose it.
     fn take_output(&mut self) -> Result<End, Stopped> {
-        let connection = self.link.connection();
+        let (connection, control) = (self.link.connection(), self.control.clone());
         let mut pipes = false;
         loop {
             let (reply, bytes) = match client::receive(&connection) {
@@ -257,8 +257,11 @@ impl Client {
                 Reply::Stopped { signal } => self.control.on_stopped(signal),
                 Reply::Continued => {}
                 Reply::StdinRead { len } => self.input_len = Some(len),
-                Reply::Stdout => write(std::io::stdout().lock(), &bytes)?,
-                Reply::Stderr => self.write_stderr(&bytes)?,
+                Reply::Stdout => control.writing(|| match &self.streams.terminal {
+                    Some(terminal) => write(terminal, &bytes),
+                    None => write(std::io::stdout().lock(), &bytes),
+                })?,
+                Reply::Stderr => control.writing(|| self.write_stderr(&bytes))?,
                 Reply::StdinTaken => self.link.input_taken(),
                 Reply::Progress { line } => self.tell(&line),
                 Reply::Exited { status, note, again } => {

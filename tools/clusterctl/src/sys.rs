@@ -188,7 +188,10 @@ pub(crate) fn end_only_with_parent(command: &mut Command) {
         }
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
         // An ssh that uses a shared connection installs handlers even for ignored signals.
-        Ok(SigSet::from_iter(crate::signals::FORWARDED).thread_set_mask()?)
+        let mut blocked = SigSet::from_iter(crate::signals::FORWARDED);
+        // It has to carry Ctrl-Z to the command, and the report of its stop back.
+        blocked.add(Signal::SIGTSTP);
+        Ok(blocked.thread_set_mask()?)
     };
     // SAFETY: the closure only makes system calls, so it neither allocates nor takes a lock.
     unsafe { command.pre_exec(prepare) };

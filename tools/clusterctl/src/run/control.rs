@@ -13,9 +13,10 @@ use holon_api::request::{RunInput, RunSpec};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::signal::{killpg, SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -24,6 +25,8 @@ const SIGNAL_BASE: i32 = 128;
 /// How often a client in the background looks at its terminal. A shell sends no signal when it
 /// brings a running job to the foreground.
 const LOOK_TIME: Duration = Duration::from_millis(100);
+/// How many such intervals a command has to stop in, before it is taken to ignore the signal.
+const STOP_LOOKS: u32 = 30;
 
 /// How the user's last Ctrl-C has reached the command.
 #[derive(Clone, Copy)]
@@ -56,6 +59,8 @@ pub(super) struct Control {
     wants_job_control: bool,
     /// Whether our standard input is a terminal.
     is_typed: bool,
+    /// Counts the starts and ends of writes of the command's output, so it is odd during one.
+    writes: AtomicU64,
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -75,6 +80,10 @@ struct State {
     may_lack_terminal: bool,
     /// Whether this process cannot be stopped, because its shell has gone.
     is_orphaned: bool,
+    /// Set from the forwarding of a stop signal until the command reports its stop.
+    awaits_stop: bool,
+    /// Whether this process has stopped without waiting for that report.
+    has_stopped_early: bool,
     raw: Option<Raw>,
 }
 
@@ -99,6 +108,7 @@ impl Control {
             has_terminal: spec.terminal.is_some(),
             wants_job_control: inherited.job_control.is_some(),
             is_typed: std::io::stdin().is_terminal(),
+            writes: AtomicU64::new(0),
             state: Mutex::new(state),
             changed: Condvar::new(),
         });
@@ -158,6 +168,14 @@ impl Control {
         }
     }
 
+    /// Performs a write of the command's output, during which no report of a stop is read.
+    pub(super) fn writing<T>(&self, write: impl FnOnce() -> T) -> T {
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        let result = write();
+        self.writes.fetch_add(1, Ordering::Relaxed);
+        result
+    }
+
     /// Handles a stop of the command. This returns when this process has been continued.
     pub(super) fn on_stopped(&self, signal: i32) {
         if !self.wants_job_control || !is_stop(signal) {
@@ -165,6 +183,11 @@ impl Control {
         }
         self.link.has_output();
         let mut state = self.state.lock();
+        state.awaits_stop = false;
+        self.changed.notify_all();
+        if std::mem::take(&mut state.has_stopped_early) {
+            return;
+        }
         let needs_terminal = self.has_terminal && [libc::SIGTTIN, libc::SIGTTOU].contains(&signal);
         if needs_terminal && state.may_lack_terminal {
             state.may_lack_terminal = state.in_background;
@@ -228,7 +251,24 @@ impl Control {
         }
     }
 
-    fn on_signal(&self, state: &mut State, signal: i32, code: i32) {
+    /// Waits until the command has reported its stop. That report cannot get past output which a
+    /// stopped pager does not read, so this process then stops without it.
+    fn await_stop(&self, state: &mut MutexGuard<'_, State>, signal: i32) {
+        state.awaits_stop = true;
+        for _ in 0..STOP_LOOKS {
+            let before = self.writes.load(Ordering::Relaxed);
+            self.changed.wait_while_for(state, |it| it.awaits_stop, LOOK_TIME);
+            if !state.awaits_stop {
+                return;
+            }
+            if before % 2 == 1 && before == self.writes.load(Ordering::Relaxed) {
+                state.has_stopped_early = true;
+                return self.stop(state, signal, false);
+            }
+        }
+    }
+
+    fn on_signal(&self, state: &mut MutexGuard<'_, State>, signal: i32, code: i32) {
         let withstands = self.attributes.withstands(signal);
         match signal {
             libc::SIGWINCH if self.has_terminal => self.resize(),
@@ -243,8 +283,9 @@ impl Control {
             }
             // A command that an older release has started would not withstand it.
             _ if withstands => drop(state.granted.attributes && self.forward(signal)),
-            // This process stops when the command reports that it has.
-            _ if is_stop(signal) && state.granted.job_control && self.forward(signal) => {}
+            _ if is_stop(signal) && state.granted.job_control && self.forward(signal) => {
+                self.await_stop(state, signal);
+            }
             // The command leads a session, so the kernel would discard any other stop signal.
             _ if is_stop(signal) => {
                 self.forward(libc::SIGSTOP);

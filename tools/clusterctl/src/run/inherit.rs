@@ -196,6 +196,7 @@ fn has_writer_in_session() -> bool {
 pub(super) struct Warnings {
     attributes: Attributes,
     descriptors: Vec<i32>,
+    is_restartable: bool,
     /// Set if the caller has input that some run can get only by opening a file.
     input: Option<InputUse>,
 }
@@ -215,7 +216,7 @@ impl Warnings {
             false => InputUse::Restart { has_file: input.is_some() },
         };
         let input = (needs_input_again(spec) && has_input()).then_some(input);
-        Self { attributes, descriptors, input }
+        Self { attributes, descriptors, is_restartable: spec.restart == Restart::Exec, input }
     }
 
     /// The warnings for a command that has received this much.
@@ -234,6 +235,23 @@ impl Warnings {
                 "it does not inherit descriptor {}; only your own attached job on this node does",
                 numbers.join(", ")
             ));
+        }
+        for number in self.descriptors.iter().filter(|it| granted.descriptors && **it > 2) {
+            let link = Path::new("/proc/self/fd").join(number.to_string());
+            let kind = fs::metadata(&link).map(|it| it.mode() & libc::S_IFMT);
+            // An eventfd and the like have no type.
+            if matches!(kind, Ok(libc::S_IFSOCK | 0)) {
+                lines.push(format!(
+                    "descriptor {number} may keep its programs on this node; if it does not need \
+                     that, add {number}<&-"
+                ));
+            } else if self.is_restartable
+                && link.symlink_metadata().is_ok_and(|it| it.mode() & libc::S_IRUSR != 0)
+            {
+                lines.push(format!(
+                    "a restart cannot repeat what it reads from descriptor {number}"
+                ));
+            }
         }
         match self.input {
             Some(InputUse::Detached) if !granted.input => lines.push(
@@ -259,7 +277,9 @@ impl Warnings {
 /// The state of this process that would keep a job from moving, and the programs that set it.
 fn tied_to_machine() -> Vec<(&'static str, &'static str)> {
     let [own, usual] = [0, 1].map(|pid| sched_getaffinity(Pid::from_raw(pid)));
-    let has_privileges = mask(&status().unwrap_or_default(), "CapAmb") != 0
+    // systemd gives this one to every local session.
+    const CAP_WAKE_ALARM: u64 = 1 << 35;
+    let has_privileges = mask(&status().unwrap_or_default(), "CapAmb") & !CAP_WAKE_ALARM != 0
         || sys::option(libc::PR_GET_SECUREBITS, 0) != 0;
     let all = [
         (usual.is_ok() && own != usual, "CPU affinity", "taskset"),

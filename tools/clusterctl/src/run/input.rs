@@ -21,7 +21,8 @@ const CHUNK_LEN: usize = 32 << 10;
 
 /// How a source can be read without consuming it.
 enum Peek {
-    AtOffset,
+    /// At the file's position, which is this while nobody else reads.
+    AtOffset(i64),
     /// By duplicating its content into this pipe.
     Tee(PipeReader, PipeWriter),
     Socket,
@@ -92,8 +93,8 @@ impl Source {
     fn new(fd: OwnedFd, to_pipe: bool) -> io::Result<Self> {
         let peek = match fstat(&fd)?.st_mode & libc::S_IFMT {
             _ if !to_pipe => Peek::Never,
-            libc::S_IFREG | libc::S_IFBLK if lseek(&fd, 0, Whence::SeekCur).is_ok() => {
-                Peek::AtOffset
+            libc::S_IFREG | libc::S_IFBLK => {
+                lseek(&fd, 0, Whence::SeekCur).map_or(Peek::Never, Peek::AtOffset)
             }
             libc::S_IFIFO => io::pipe().map(|(reader, writer)| Peek::Tee(reader, writer))?,
             libc::S_IFSOCK if is_stream(&fd) => Peek::Socket,
@@ -115,8 +116,7 @@ impl Source {
         let (fd, mut chunk) = (&self.fd, vec![0; CHUNK_LEN]);
         let result = match &self.peek {
             _ if !self.is_readable() => Err(Errno::EAGAIN),
-            Peek::AtOffset => lseek(fd, 0, Whence::SeekCur)
-                .and_then(|offset| nix::sys::uio::pread(fd, &mut chunk, offset)),
+            Peek::AtOffset(offset) => nix::sys::uio::pread(fd, &mut chunk, *offset),
             Peek::Tee(reader, writer) => sys::tee(fd.as_fd(), writer.as_fd(), CHUNK_LEN)
                 .and_then(|len| read(reader, &mut chunk[..len])),
             Peek::Socket => recv(fd.as_raw_fd(), &mut chunk, MsgFlags::MSG_PEEK),
@@ -145,14 +145,23 @@ impl Source {
     /// Removes up to `len` of the pending bytes from the source.
     fn consume(&mut self, len: usize) {
         let wanted: Vec<u8> = self.pending.drain(..len.min(self.pending.len())).collect();
-        let mut found = vec![0; wanted.len()];
-        let is_intact = wanted.is_empty()
-            || (self.is_readable()
-                && read(&self.fd, &mut found) == Ok(found.len())
-                && found == wanted);
+        let is_intact = match &mut self.peek {
+            _ if wanted.is_empty() => true,
+            Peek::AtOffset(offset) => {
+                let len = i64::try_from(wanted.len()).unwrap_or(0);
+                *offset += len;
+                lseek(&self.fd, len, Whence::SeekCur) == Ok(*offset)
+            }
+            _ => {
+                let mut found = vec![0; wanted.len()];
+                self.is_readable()
+                    && read(&self.fd, &mut found) == Ok(found.len())
+                    && found == wanted
+            }
+        };
         self.consumed += wanted.len() as u64;
         if !is_intact {
-            self.problem = Some("another process has read or changed it at the same time".into());
+            self.problem = Some("another process has read it at the same time".into());
         }
     }
 

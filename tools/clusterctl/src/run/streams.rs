@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::socket::{getsockopt, sockopt, SockType};
 use nix::sys::stat::fstat;
+use std::fs::File;
 use std::io::{self, PipeReader, PipeWriter, Read};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::process::{Command, Stdio};
@@ -21,6 +22,8 @@ const PIPE_LEN_MAX: usize = 1 << 20;
 pub(super) struct Streams {
     /// The standard streams unless the command gets a terminal, and then its other descriptors.
     pub(super) fds: Vec<RawFd>,
+    /// Where the output of the command's terminal goes, if it has our stdout besides.
+    pub(super) terminal: Option<File>,
     relays: Vec<Relay>,
 }
 
@@ -34,7 +37,7 @@ struct Relay {
 
 impl Streams {
     pub(super) fn of(spec: &RunSpec) -> io::Result<Self> {
-        let mut streams = Self { fds: Vec::new(), relays: Vec::new() };
+        let mut streams = Self { fds: Vec::new(), terminal: None, relays: Vec::new() };
         if spec.detach {
             return Ok(streams);
         }
@@ -49,6 +52,9 @@ impl Streams {
             streams.fds = vec![0, output, errors];
         }
         streams.fds.extend(spec.inherited.iter().flat_map(|it| &it.descriptors));
+        if spec.terminal.is_some() && streams.fds.contains(&1) {
+            streams.terminal = Some(File::options().write(true).open("/dev/tty")?);
+        }
         Ok(streams)
     }
 

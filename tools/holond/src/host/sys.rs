@@ -243,6 +243,26 @@ pub(crate) fn send_signal(pid: i32, signal: i32) -> nix::Result<()> {
     Errno::result(unsafe { libc::kill(pid, signal) }).map(drop)
 }
 
+/// The PID and wait status of a child that has changed its state, with flags that include `WNOHANG`.
+/// `waitpid` of nix loses a child that a real-time signal has killed.
+pub(crate) fn wait_any(flags: i32) -> Option<(i32, i32)> {
+    let mut status = 0;
+    // SAFETY: writes the status, which lives over the call.
+    let pid = unsafe { libc::waitpid(-1, &raw mut status, flags) };
+    (pid > 0).then_some((pid, status))
+}
+
+/// Like [`queue_signal`] without a value, for the process of a pidfd.
+pub(crate) fn queue_signal_to(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
+    // SAFETY: the structure consists of integers, and the kernel only reads it.
+    let result = unsafe {
+        let mut info: libc::siginfo_t = std::mem::zeroed();
+        (info.si_signo, info.si_code) = (signal, libc::SI_QUEUE);
+        libc::syscall(libc::SYS_pidfd_send_signal, process.as_raw_fd(), signal, &raw const info, 0)
+    };
+    Errno::result(result).map(drop)
+}
+
 /// Sends a signal to the first thread of a process.
 pub(crate) fn signal_main_thread(pid: i32, signal: i32) -> nix::Result<()> {
     // SAFETY: takes numbers only.

@@ -18,7 +18,7 @@ use nix::fcntl::{fallocate, FallocateFlags};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
 use nix::sys::signal::{kill, SigSet};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::sys::wait::{waitid, Id, WaitPidFlag, WaitStatus};
+use nix::sys::wait::{waitid, Id, WaitPidFlag};
 use nix::unistd::{ForkResult, Pid};
 use std::collections::BTreeSet;
 use std::os::fd::AsFd;
@@ -414,24 +414,13 @@ enum Child {
 }
 
 fn sys_wait(flags: WaitPidFlag) -> Option<(i32, Child)> {
-    loop {
-        return match nix::sys::wait::waitpid(None, Some(flags)) {
-            Ok(WaitStatus::Exited(pid, code)) => Some((pid.as_raw(), Child::Ended(code << 8))),
-            Ok(WaitStatus::Signaled(pid, signal, core)) => {
-                let core = if core { 0x80 } else { 0 };
-                Some((pid.as_raw(), Child::Ended(signal as i32 | core)))
-            }
-            Ok(WaitStatus::Stopped(pid, signal)) => {
-                Some((pid.as_raw(), Child::Stopped(signal as i32)))
-            }
-            Ok(WaitStatus::Continued(pid)) => Some((pid.as_raw(), Child::Continued)),
-            Err(Errno::EINTR) => continue,
-            Ok(
-                WaitStatus::StillAlive | WaitStatus::PtraceEvent(..) | WaitStatus::PtraceSyscall(_),
-            )
-            | Err(_) => None,
-        };
-    }
+    let (pid, status) = sys::wait_any(flags.bits())?;
+    let child = match status {
+        _ if libc::WIFSTOPPED(status) => Child::Stopped(libc::WSTOPSIG(status)),
+        _ if libc::WIFCONTINUED(status) => Child::Continued,
+        _ => Child::Ended(status),
+    };
+    Some((pid, child))
 }
 
 #[cfg(test)]

@@ -522,7 +522,8 @@ impl Session {
         }
         let is_attached = !matches!(self.purpose, Purpose::Detached(_));
         let len = input::discard_unread(self.terminal.as_ref().filter(|_| is_attached)?.as_fd());
-        (len > 0).then(|| format!("it has not read the last {len} bytes of input, which are lost"))
+        (len > 0)
+            .then(|| format!("it has left {len} bytes of input in its terminal, which are lost"))
     }
 
     /// Tells the client why this run of the job was lost, and that it may wait for a restart.

@@ -5,7 +5,7 @@ use crate::host::{sys, tasks, tty};
 use crate::job::Jobs;
 use holon_api::frame::Connection;
 use holon_api::request::Reply;
-use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
+use nix::sys::socket::{getsockopt, sockopt::PeerPidfd};
 use parking_lot::Mutex;
 use std::os::fd::AsFd;
 use std::sync::Arc;
@@ -72,14 +72,14 @@ impl Session {
 /// has done that, so the signal is repeated until this one has been read. A queued signal tells the
 /// client not to forward it.
 pub(super) fn wake(connection: &Connection) -> bool {
-    let Ok(client) = getsockopt(connection.socket(), PeerCredentials) else { return false };
+    let Ok(client) = getsockopt(connection.socket(), PeerPidfd) else { return false };
     let is_unread = || tty::unsent_len(connection.socket().as_fd()).is_ok_and(|len| len > 0);
     let (end, sent) = (Instant::now() + WAKE_TIME, std::sync::OnceLock::new());
     std::thread::scope(|scope| {
         // The socket of a stopped client may be full.
         scope.spawn(|| sent.set(connection.send(&Reply::Continued).is_ok()));
         while (sent.get().is_none() || is_unread()) && Instant::now() < end {
-            let _ = sys::queue_signal(client.pid(), libc::SIGCONT, 0);
+            let _ = sys::queue_signal_to(client.as_fd(), libc::SIGCONT);
             std::thread::sleep(WAKE_PAUSE);
         }
     });
