@@ -137,6 +137,8 @@ pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(1, &format!("clusterctl job kill {job}"))?;
         cluster.ended(1, job, SOON)?;
     }
+    // An orphan that has left its node is not lost.
+    cluster.sh(1, &format!("clusterctl job wait {job}"))?;
     cluster.sh(1, "rm -r /tmp/of-root").map(drop)
 }
 

@@ -116,7 +116,13 @@ fn signal_command(jobs: &Jobs, session: &Session, signal: i32) {
 /// Signals the process group of the job's first process.
 pub(crate) fn signal_group(jobs: &Jobs, job: u32, signal: i32) {
     match jobs.cluster.job(job).filter(|r| r.main_pid() > 1) {
-        Some(record) => signal_group_of(jobs, job, record.main_pid(), signal),
+        Some(record) => {
+            // A command that catches the signal must not run again for an earlier loss.
+            if record.lost().is_some() {
+                restart::note_signal(jobs, job, signal);
+            }
+            signal_group_of(jobs, job, record.main_pid(), signal);
+        }
         None if cancels_restart(jobs, job, signal) => {
             restart::signal_without_command(jobs, job, signal);
         }

@@ -13,6 +13,7 @@ use self::saved::Saved;
 use super::Checkpoints;
 use crate::cluster::record::files::Location;
 use crate::cluster::record::fit::SavedCpu;
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
 use crate::host::users::Account;
@@ -68,6 +69,9 @@ pub(crate) fn as_new_job(
     let started = start::with_new_record(&it.jobs, spec, &account, Vec::new(), |record, _| {
         let record = it.cluster.change_job(record.job, |record| {
             record.command.clone_from(&saved.job.command);
+            if saved.job.has_lost_work {
+                record.note(Event::ProcessesLost(vec![Default::default()]));
+            }
         });
         run(it, saved, &record.context(ENDED).map_err(refused)?, progress)
     });

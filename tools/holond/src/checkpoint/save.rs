@@ -19,7 +19,7 @@ use crate::cluster::record::JobState;
 use crate::host::time::now_rfc3339;
 use crate::host::{clock, ipc, mounts, tasks};
 use crate::job::inits;
-use crate::job::lifecycle::{end, lost_memory};
+use crate::job::lifecycle::{end, loss};
 use crate::job::logs::held_log;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
@@ -371,10 +371,7 @@ impl Attempt<'_> {
         writer.section(software::SYSTEM_FILES, &software)?;
         writer.section(sections::JOB, &noted.job)?;
         // The checkpoint would preserve the damage, and replace one that predates it.
-        ensure!(
-            !lost_memory::has_victim(&it.jobs, job.init.instance),
-            "one of its processes has lost memory with another node"
-        );
+        loss::require_intact(&it.jobs, job.init.instance)?;
         (*progress)("checking that it can be restored".into());
         let known = noted.images.map(|images| draft::Known { section: &processes, images, frozen });
         let cpu =
@@ -487,6 +484,7 @@ fn describe(it: &Checkpoints, job: &Candidate) -> sections::Job {
     sections::Job {
         number: record.job,
         main_pid: record.main_pid(),
+        has_lost_work: record.lost().is_some() && !record.keeps_status(),
         status: record.status().filter(|_| record.state() != JobState::Running),
         name: record.name,
         command: record.command,

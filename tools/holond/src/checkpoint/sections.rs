@@ -29,6 +29,9 @@ pub(crate) struct Job {
     pub(crate) main_pid: u32,
     /// The exit status of its command, if that has exited and left other processes behind.
     pub(crate) status: Option<i32>,
+    /// Whether it has lost a process, so that a job which continues it must not report success.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_lost_work: bool,
     /// The host name that it sees.
     pub(crate) hostname: String,
     pub(crate) addresses: Vec<ipnet::IpNet>,

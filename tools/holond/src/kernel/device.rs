@@ -15,6 +15,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use zerocopy::FromZeros;
 
@@ -32,6 +33,8 @@ pub(crate) struct Device {
     unread: Mutex<Vec<u8>>,
     /// Notified when the module has no further events.
     all_handled: Condvar,
+    /// Whether events are being handled. The daemon learns of its peers only just before that.
+    has_reader: AtomicBool,
 }
 
 pub(super) fn name_field<const N: usize>(name: &str) -> [u8; N] {
@@ -63,14 +66,19 @@ impl Device {
     pub(crate) fn open() -> Result<Self> {
         let file = OpenOptions::new().read(true).write(true).open(PATH);
         let file = file.with_context(|| format!("cannot open {PATH}"))?;
-        let device = Self { file, unread: Mutex::default(), all_handled: Condvar::new() };
+        let device = Self::from_fd(file.into());
         device.check_version()?;
         Ok(device)
     }
 
     /// Takes a device file that this process was started with.
     pub(crate) fn from_fd(fd: std::os::fd::OwnedFd) -> Self {
-        Self { file: fd.into(), unread: Mutex::default(), all_handled: Condvar::new() }
+        Self {
+            file: fd.into(),
+            unread: Mutex::default(),
+            all_handled: Condvar::new(),
+            has_reader: AtomicBool::new(false),
+        }
     }
 
     /// The module's version, which peers compare.
@@ -204,6 +212,7 @@ impl Device {
         handle: impl FnMut(Event),
     ) -> std::io::Result<()> {
         let mut unread = self.unread.lock();
+        self.has_reader.store(true, Ordering::Relaxed);
         if !self.has_events(PollTimeout::ZERO)? {
             self.all_handled.notify_all();
             MutexGuard::unlocked(&mut unread, || self.has_events(PollTimeout::NONE))?;
@@ -224,7 +233,7 @@ impl Device {
     pub(crate) fn await_handled(&self, time: Duration) -> bool {
         let end = Instant::now() + time;
         let Some(mut unread) = self.unread.try_lock_until(end) else { return false };
-        self.has_events(PollTimeout::ZERO) == Ok(false)
+        self.has_reader.load(Ordering::Relaxed) && self.has_events(PollTimeout::ZERO) == Ok(false)
             || !self.all_handled.wait_until(&mut unread, end).timed_out()
     }
 
@@ -262,5 +271,22 @@ impl Device {
 impl AsFd for Device {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.file.as_fd()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_counts_as_handled_before_the_daemon_reads_events() {
+        let (ours, theirs) = std::os::unix::net::UnixStream::pair().expect("sockets");
+        let device = Device::from_fd(ours.into());
+        assert!(!device.await_handled(Duration::ZERO));
+        std::thread::scope(|scope| {
+            scope.spawn(|| device.handle_events(&mut [0; 64], drop));
+            assert!(device.await_handled(Duration::from_secs(600)));
+            drop(theirs);
+        });
     }
 }

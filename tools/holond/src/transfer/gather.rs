@@ -5,7 +5,7 @@ use super::check::PAUSE;
 use super::Transfers;
 use crate::cluster::record::JobRecord;
 use crate::cluster::table::merge;
-use crate::job::lifecycle::end;
+use crate::job::lifecycle::{end, loss};
 use crate::job::list;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
@@ -123,7 +123,7 @@ pub(super) fn vacate(it: &Transfers, record: JobRecord) -> bool {
     merge::take(&it.cluster, vec![record]);
     // This waits for an init that is being created. No later one is, now that the record is known.
     let is_in_use = it.jobs.inits.with(job, |slot| slot.get().is_some_and(|init| !init.is_empty()));
-    !is_in_use && end::forget(&it.jobs, job, restarts).is_ok()
+    !is_in_use && loss::report(&it.jobs, job) && end::forget(&it.jobs, job, restarts).is_ok()
 }
 
 /// Announces the move of a job's home, and removes the job's namespaces on the receiver. The reply

@@ -354,10 +354,7 @@ impl JobRecord {
                 (life.state, life.ending.unconfirmed_run) = (JobState::Ended, None);
                 life.status.get_or_insert(EXIT_NODE_LOST);
             }
-            Event::Moved => {
-                life.restarts += 1;
-                (self.moves, self.moved_in_run) = (self.moves + 1, life.restarts);
-            }
+            Event::Moved => self.arrive(),
             Event::MoveClosed => self.close_move(),
             Event::Confirmed => life.ending.unconfirmed_run = None,
             Event::SyncFailed(why) => life.ending.sync_error = Some((life.restarts, why)),
@@ -368,6 +365,14 @@ impl JobRecord {
             }
         }
         &[]
+    }
+
+    fn arrive(&mut self) {
+        let life = &mut self.life.0;
+        life.restarts += 1;
+        // All of its processes were gathered for the move.
+        life.losses.forget_orphans();
+        (self.moves, self.moved_in_run) = (self.moves + 1, life.restarts);
     }
 
     fn close_move(&mut self) {

@@ -90,7 +90,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
 /// Handles the exit of a job's first process. One exit can be reported twice, by a restarted daemon
 /// or by the end of a failed move of the home, and only one of the calls then has an effect.
 pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
-    loss::collect(jobs, job);
+    let doubt = loss::collect(jobs, job);
     let Some(record) = jobs.cluster.job(job) else { return };
     let lost = is_kill(status) && record.has_lost(pid);
     let code = if lost { holon_api::EXIT_NODE_LOST } else { status_code(status) };
@@ -130,7 +130,7 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
         if jobs.cluster.job(job).is_some_and(|it| it.has_copies()) && !has_processes(jobs, job) {
             finish_if_empty(jobs, job);
         }
-        session.finish(jobs, code, out_of_memory.flatten());
+        session.finish(jobs, code, out_of_memory.flatten().or(doubt));
     }
     finish_if_empty(jobs, job);
 }
@@ -480,6 +480,7 @@ pub(crate) fn finish_jobs(jobs: &Arc<Jobs>) {
         finish_if_empty(jobs, job);
     }
     report::confirm_overdue(jobs);
+    restart::roll_back_overdue(jobs);
 }
 
 #[cfg(test)]

@@ -9,10 +9,11 @@ pub(crate) mod orphans;
 #[cfg(test)]
 mod tests;
 
-use super::end;
+use super::{end, lost_memory};
 use crate::cluster::record::life::{Event, CURRENT_RUN};
 use crate::host::cgroup::Instance;
 use crate::host::tasks;
+use crate::host::time::age;
 use crate::job::init_handle::InitHandle;
 use crate::job::requests::{CollectLosses, ReportLoss};
 use crate::job::{inits, inventory, Jobs};
@@ -25,7 +26,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The pause between attempts to reach a home.
 const RETRY_TIME: Duration = Duration::from_millis(500);
@@ -200,15 +201,48 @@ pub(crate) fn record(jobs: &Arc<Jobs>, ReportLoss { job, run, mut processes }: R
     }
 }
 
-/// On the home: brings a job's record up to date with all losses that can have caused an exit. A
-/// node that does not reply keeps the job from ending, and reports its losses by then.
-pub(super) fn collect(jobs: &Arc<Jobs>, job: u32) {
+/// On the home: brings a job's record up to date with all losses that can have caused an exit.
+/// Returns a note for the client if a node that may know of one has not replied. That node keeps
+/// the job from ending, and reports its losses by then.
+pub(super) fn collect(jobs: &Arc<Jobs>, job: u32) -> Option<String> {
     report(jobs, job);
-    if !jobs.losses.spread.lock().contains(&job) {
-        return;
+    let record = jobs.cluster.job(job).filter(|_| jobs.losses.spread.lock().contains(&job))?;
+    let (mut silent, has_failure) = {
+        let (state, age) = (jobs.cluster.state(), age(&record.started));
+        let has_failure = state.down_since.values().any(|since| since.elapsed() < age);
+        (Vec::from_iter(state.up.iter().copied()), has_failure)
+    };
+    // Without a failure, a stopped daemon must not hold up the status of every job.
+    let is_patient = has_failure && !record.keeps_status();
+    let end = Instant::now() + jobs.node.time(ACTION_TIME);
+    loop {
+        let replies = jobs.cluster.call_each(&silent, &CollectLosses { job }, QUERY_TIME);
+        let is_silent = |it: &_| matches!(it, Err(CallError::TimedOut | CallError::Busy(_)));
+        silent = replies.into_iter().filter(|it| is_silent(&it.1)).map(|it| it.0).collect();
+        if silent.is_empty() || !is_patient || Instant::now() >= end {
+            break;
+        }
+        std::thread::sleep(RETRY_TIME);
     }
-    let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
-    jobs.cluster.call_each(&peers, &CollectLosses { job }, QUERY_TIME);
-    let up = Vec::from_iter(jobs.cluster.all_up().into_iter().map(|it| jobs.node.config.name(it)));
+    let name = |slot| jobs.node.config.name(slot);
+    let up = Vec::from_iter(jobs.cluster.all_up().into_iter().map(name));
     orphans::lose(jobs, job, |node| !up.iter().any(|it| it == node));
+    let slot = silent.first().filter(|_| is_patient)?;
+    Some(format!(
+        "holond on {} does not say whether it has lost a process; see `clusterctl job wait {job}`",
+        name(*slot)
+    ))
+}
+
+/// Fails if a checkpoint of a run would preserve damage, and replace one that predates it.
+pub(crate) fn require_intact(jobs: &Jobs, run: Instance) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !lost_memory::has_victim(jobs, run),
+        "one of its processes has lost memory with another node"
+    );
+    anyhow::ensure!(
+        !jobs.cluster.job(run.job).is_some_and(|it| it.awaits_rollback()),
+        "it has lost a process with another node"
+    );
+    Ok(())
 }

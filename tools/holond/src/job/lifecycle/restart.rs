@@ -117,19 +117,24 @@ pub(super) fn has_work_to_repeat(record: &JobRecord, status: i32) -> bool {
 }
 
 /// Whether a user has ended a command, as with Ctrl-C. A shell exits with 128+n if its child has
-/// died of signal n, but for `SIGKILL` that child may have been the lost process.
+/// died of signal n. `SIGKILL` does not count, because `timeout` passes that of a lost child on.
 fn is_interrupt(status: i32) -> bool {
     let signals = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
-    end::is_kill(status) || signals.map(end::status_code).contains(&end::status_code(status))
+    signals.map(end::status_code).contains(&end::status_code(status))
+}
+
+/// Repeats the rollbacks that a start or a move has prevented.
+pub(super) fn roll_back_overdue(jobs: &Arc<Jobs>) {
+    let ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
+    for record in ours.iter().filter(|it| it.awaits_rollback() && it.moving_to.is_none()) {
+        roll_back(jobs, record);
+    }
 }
 
 /// Whether a run that has survived its command, and is empty now, needs [`roll_back`] instead of an
 /// end.
 pub(super) fn needs_rollback(jobs: &Jobs, record: &JobRecord) -> bool {
-    record.survives_command()
-        && record.checkpoints.every_ms.is_some()
-        && record.has_work_to_repeat()
-        && is_wanted(jobs, record.job)
+    record.survives_command() && record.awaits_rollback() && is_wanted(jobs, record.job)
 }
 
 /// Waits until the old run is over everywhere, and returns whether the command may start.
@@ -249,8 +254,8 @@ mod tests {
     #[test]
     fn a_loss_does_not_restart_a_command_that_its_user_has_ended() {
         let exit = |code| libc::W_EXITCODE(code, 0);
-        assert!([libc::SIGINT, libc::SIGKILL, exit(130), exit(143)].into_iter().all(is_interrupt));
-        assert!(![exit(0), exit(2), exit(137), libc::SIGPIPE].into_iter().any(is_interrupt));
+        assert!([libc::SIGINT, exit(130), exit(143)].into_iter().all(is_interrupt));
+        assert!(![exit(0), exit(2), exit(137), libc::SIGKILL].into_iter().any(is_interrupt));
     }
 
     #[test]

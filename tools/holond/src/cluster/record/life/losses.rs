@@ -24,6 +24,10 @@ pub(crate) struct Losses {
 }
 
 impl Losses {
+    pub(super) fn forget_orphans(&mut self) {
+        self.orphans.clear();
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.lost.is_empty() && self.orphans.is_empty()
     }
@@ -73,6 +77,11 @@ impl JobRecord {
         let Some(losses) = self.losses().filter(|it| !it.lost.is_empty()) else { return false };
         self.checkpoints.every_ms.is_some()
             || !self.keeps_status() && self.checkpoints.number() <= losses.last_intact
+    }
+
+    /// Whether it has periodic checkpoints, and has lost something since it last went back to one.
+    pub(crate) fn awaits_rollback(&self) -> bool {
+        self.checkpoints.every_ms.is_some() && self.lost().is_some()
     }
 
     /// The losses with which `next`, a restore of this job, begins. A checkpoint that its user has

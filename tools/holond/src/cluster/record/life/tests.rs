@@ -256,6 +256,12 @@ fn a_loss_is_forgotten_only_if_its_work_is_repeated() {
 }
 
 #[test]
+fn a_job_whose_home_has_moved_has_left_no_orphans() {
+    let orphans = Event::Orphans { node: "node2".into(), pids: vec![65_540] };
+    assert_eq!(after(job(Restart::Never, Running), [orphans, Event::Moved]).orphans().count(), 0);
+}
+
+#[test]
 fn a_checkpoint_after_a_loss_does_not_repair_it() {
     let stored = |number| Some(Stored { number, ..Stored::default() });
     let mut job = job(Restart::Exec, Running);

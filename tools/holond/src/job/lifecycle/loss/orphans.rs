@@ -7,12 +7,14 @@
 use super::{is_answered, is_current};
 use crate::cluster::record::life::{Event, CURRENT_RUN, NAMED_MAX};
 use crate::host::tasks;
+use crate::job::init_handle::InitHandle;
 use crate::job::lifecycle::{adopt, end};
 use crate::job::requests::ReportOrphans;
 use crate::job::{inventory, Jobs};
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{LossCause, LostProcess, ProcessRow};
 use holon_api::{ProcessId, ProcessState};
+use holon_uapi::proc::{ProcInfo, ROLE_SURROGATE};
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,6 +40,8 @@ struct State {
     /// The jobs whose home may list orphans on this node, and which, if that is known.
     told: BTreeMap<u32, Option<Vec<u32>>>,
     has_thread: bool,
+    /// Whether the next search is not to wait.
+    is_urgent: bool,
 }
 
 /// Has a job searched soon, if it is a guest. It does not block.
@@ -53,6 +57,7 @@ pub(crate) fn review(jobs: &Arc<Jobs>, job: u32) {
         state.has_thread = tasks::spawn(move || search(&jobs));
     } else if state.told.contains_key(&job) {
         // Its orphan may have left a node that is about to be switched off.
+        state.is_urgent = true;
         watch.hurry.notify_one();
     }
 }
@@ -74,7 +79,10 @@ fn search(jobs: &Arc<Jobs>) {
     let watch = &jobs.losses.orphans;
     let mut state = watch.state.lock();
     while !state.due.is_empty() || !state.told.is_empty() {
-        watch.hurry.wait_for(&mut state, SEARCH_TIME);
+        if !std::mem::take(&mut state.is_urgent) {
+            watch.hurry.wait_for(&mut state, SEARCH_TIME);
+            state.is_urgent = false;
+        }
         let mut all = std::mem::take(&mut state.due);
         all.extend(state.told.keys());
         drop(state);
@@ -104,8 +112,15 @@ fn update(jobs: &Arc<Jobs>, job: u32) -> bool {
         forget(jobs, job);
         return true;
     };
-    let rows = if init.is_empty() { Ok(Vec::new()) } else { inventory::rows(jobs) };
-    let found = rows.ok().map(|rows| among(&rows, job));
+    let mut found = look(jobs, &init);
+    if let Some(pids) = found.as_mut().filter(|it| !it.is_empty() && Some(&**it) != told.as_ref()) {
+        // The processes are not read at one instant, so a child may seem to outlive its parent.
+        let again = look(jobs, &init).unwrap_or_default();
+        if again != *pids {
+            pids.retain(|pid| again.contains(pid));
+            watch.state.lock().due.insert(job);
+        }
+    }
     let tell = |pids: &Vec<u32>| {
         let request = ReportOrphans { job, run: init.instance.restarts, pids: pids.clone() };
         // Orphans that were killed together with their init, as in a shutdown, have not finished.
@@ -122,13 +137,30 @@ fn update(jobs: &Arc<Jobs>, job: u32) -> bool {
     known.is_some()
 }
 
+/// The orphans of a job on this node. One that has moved on still dies with its surrogate here.
+fn look(jobs: &Jobs, init: &InitHandle) -> Option<Vec<u32>> {
+    let job = init.instance.job;
+    if init.is_empty() {
+        return Some(Vec::new());
+    }
+    let mut pids = among(&inventory::rows(jobs).ok()?, job);
+    let is_orphan = |it: &&ProcInfo| {
+        let stat = || procfs::process::Process::new(it.host_pid).and_then(|it| it.stat());
+        it.job == job && it.role == ROLE_SURROGATE && stat().is_ok_and(|it| it.ppid == init.pid)
+    };
+    let known = jobs.node.device.as_ref()?.processes().ok()?;
+    pids.extend(known.iter().filter(is_orphan).map(|it| it.pid.unsigned_abs()));
+    pids.truncate(NAMED_MAX);
+    Some(pids)
+}
+
 /// The orphans of a job among this node's processes, without their descendants. A parent that is
 /// still exiting has no row.
 pub(super) fn among(rows: &[ProcessRow], job: u32) -> Vec<u32> {
     let living = || rows.iter().filter(|it| it.job == job && it.state != ProcessState::Zombie);
     let pids: BTreeSet<u32> = living().map(|it| it.pid).collect();
     let orphans = living().filter(|it| !it.has_surrogate && !pids.contains(&it.parent));
-    orphans.map(|it| it.pid).take(NAMED_MAX).collect()
+    orphans.map(|it| it.pid).collect()
 }
 
 /// On the home: handles [`ReportOrphans`] from the node in `slot`.

@@ -7,14 +7,16 @@ use crate::job::requests::ReportOrphans;
 use holon_api::rows::ProcessRow;
 use holon_api::{ProcessState, EXIT_NODE_LOST};
 use std::cell::RefCell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Weak;
 
 const JOB: u32 = 3;
 const MAIN: u32 = 2;
+const STARTED: &str = "2001-01-01T00:00:00.000Z";
 
 fn home() -> Arc<Jobs> {
     let jobs = crate::daemon::tests::daemon().jobs.clone();
-    jobs.cluster.state().jobs.merge(job_record(JOB, 0));
+    jobs.cluster.state().jobs.merge(JobRecord { started: STARTED.into(), ..job_record(JOB, 0) });
     jobs
 }
 
@@ -45,15 +47,19 @@ fn only_a_reported_loss_turns_a_kill_into_245() {
 fn an_exit_does_not_overtake_the_report_of_another_node() {
     let jobs = home();
     let handle: Weak<Jobs> = Arc::downgrade(&jobs);
+    let is_back = AtomicBool::new(false);
     let peer = move |_: u32, request: &[u8], _: &[u8]| {
-        if request.starts_with(b"CollectLosses") {
+        // Its daemon misses the first request.
+        if request.starts_with(b"CollectLosses") && is_back.swap(true, Ordering::Relaxed) {
             record(&handle.upgrade().expect("the home"), report_of(12));
+            return Ok(br#"{"Ok": null}"#.to_vec());
         }
         // Its other requests fail, so the job cannot end, and a client gets the status at the exit.
         Err(CallError::TimedOut)
     };
     assert!(jobs.cluster.fake_peers.set(Box::new(peer)).is_ok());
     jobs.cluster.state().up.insert(1);
+    jobs.cluster.state().down_since.insert(2, Instant::now());
     jobs.losses.spread.lock().insert(JOB);
     end::main_ended(&jobs, JOB, MAIN, 0);
     let job = current(&jobs);
@@ -64,7 +70,7 @@ fn an_exit_does_not_overtake_the_report_of_another_node() {
 #[test]
 fn a_report_of_an_earlier_run_is_dropped_and_one_of_release_0_3_counts() {
     let jobs = home();
-    jobs.cluster.state().jobs.merge(job_record(JOB, 0).in_run(1));
+    jobs.cluster.state().jobs.change(JOB, |it| it.forge().restarts = 1);
     record(&jobs, report_of(12));
     assert_eq!(current(&jobs).lost(), None);
     record(&jobs, serde_json::from_str(r#"{"job": 3, "run": 1}"#).expect("decoded"));
@@ -115,4 +121,21 @@ fn an_orphan_has_neither_a_parent_nor_a_surrogate() {
         ProcessRow { parent: 4, ..row(10) },
     ];
     assert_eq!(orphans::among(&rows, JOB), [6, 10]);
+}
+
+#[test]
+fn a_rollback_that_a_move_has_prevented_is_repeated_before_any_checkpoint() {
+    let (jobs, run) = (home(), Instance { job: JOB, restarts: 0 });
+    let news = jobs.cluster.state().jobs.watch();
+    require_intact(&jobs, run).expect("nothing is lost");
+    jobs.cluster.change_job(JOB, |it| {
+        (it.restart, it.checkpoints.every_ms) = (holon_api::request::Restart::Exec, Some(1000));
+        // That is also the state of a job whose rollback was refused.
+        it.note(Event::ProcessesLost(vec![lost(12)]));
+    });
+    require_intact(&jobs, run).expect_err("it would preserve the loss");
+    end::finish_jobs(&jobs);
+    while current(&jobs).state() == JobState::Running {
+        news.recv_timeout(Duration::from_secs(600)).expect("its run is replaced");
+    }
 }
