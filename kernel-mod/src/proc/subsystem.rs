@@ -83,11 +83,8 @@ impl Loader for ImageLoader {
     }
 
     fn exec(&self, current: &CurrentTask, bprm: Bprm<'_>) -> Result {
-        match exec::exec(current, &bprm) {
-            // A placed interpreter passes here again on its target.
-            Err(Errno::ENOEXEC) => exec::python::amend(&bprm).and(Err(Errno::ENOEXEC)),
-            result => result,
-        }
+        exec::python::amend(&bprm)?;
+        exec::exec(current, &bprm)
     }
 }
 

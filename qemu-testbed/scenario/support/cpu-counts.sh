@@ -103,6 +103,7 @@ for options in '' -S -I; do
 done
 expect "'' 0 []" 'cd / && PYTHONPATH= python3 ~/path.py'
 expect "'lib:' 1 [lib:]" 'cd / && PYTHONPATH=lib: python3 ~/path.py'
+expect 'None 0 [unset]' "unshare -Urm sh -c 'mount -t tmpfs none /usr/lib/holon; python3 path.py'"
 # This value has no room for another entry.
 expect 131060 "PYTHONPATH=\$(printf %131060s | tr ' ' x) python3 -c \
     'import os; print(len(os.environ[\"PYTHONPATH\"]))'"

@@ -7,7 +7,7 @@
 
 /// The directory of the module. It is fixed, because a value from the environment could pass a
 /// program such as `sudo`, which removes only the variables that it knows to be dangerous.
-const DIRECTORY: &[u8] = b"/usr/lib/holon/cpus/python";
+pub const DIRECTORY: &[u8] = b"/usr/lib/holon/cpus/python";
 const PATH: &[u8] = b"PYTHONPATH=";
 /// A job has this variable if its tools are to count more CPUs than their node has.
 const COUNT: &[u8] = b"HOLON_NPROC=";

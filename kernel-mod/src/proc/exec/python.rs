@@ -1,11 +1,11 @@
-//! Amends the environment of a Python interpreter that a job executes on this node. The rules are
-//! in [`sched_migrate::policy::python`].
+//! Amends the environment of a Python interpreter that a job executes. The rules are in
+//! [`sched_migrate::policy::python`].
 
 use ckpt::limits::ARGS_LEN_MAX;
-use kapi::{alloc::zeroed_vec, task::binfmt::Bprm, Errno, Result};
+use kapi::{alloc::zeroed_vec, fd::file_ref::FileRef, task::binfmt::Bprm, Errno, Result};
 use sched_migrate::policy::python;
 
-use crate::job;
+use crate::{job, proc::object::fd::O_PATH};
 
 /// If there is no memory or room for the variable, the interpreter starts without it. After an
 /// error, the exec has lost its arguments and has to fail.
@@ -17,6 +17,10 @@ pub(crate) fn amend(bprm: &Bprm<'_>) -> Result {
     }
     let Ok(old) = bprm.strings(ARGS_LEN_MAX) else { return Ok(()) };
     let Some(new) = python::amend(old.arguments(), old.environment()) else { return Ok(()) };
+    // In a container without the module, nothing would restore the variable.
+    if FileRef::open(python::DIRECTORY, O_PATH).is_err() {
+        return Ok(());
+    }
     let parts = || [old.arguments()].into_iter().chain(new.parts);
     let Ok(mut bytes) = zeroed_vec(parts().map(<[u8]>::len).sum()) else { return Ok(()) };
     for (to, from) in bytes.iter_mut().zip(parts().flatten()) {
