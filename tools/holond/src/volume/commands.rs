@@ -279,7 +279,7 @@ impl Command<'_> {
         if let Some(kind) = &spec.format {
             self.progress(format!("creating the {kind} file system"));
             device::wipe(path)?;
-            device::format(path, kind, false)?;
+            device::format(path, kind)?;
         }
         device::file_system(path)
     }

@@ -118,7 +118,7 @@ pub(super) fn format_mirror(
         resource.setup(&["new-current-uuid", "--clear-bitmap"])?;
         resource.setup(&["primary"])?;
         let path = named.device();
-        let made = device::format(&path, kind, true).and_then(|()| device::file_system(&path));
+        let made = device::format(&path, kind).and_then(|()| device::file_system(&path));
         owner::demote(cluster, named)?;
         let file_system = made?;
         let resync = |stalled| resource.prepare_resync(stalled).and_then(|()| resource.start(true));

@@ -1,10 +1,8 @@
 //! Inspects and formats block devices.
 
-use super::spare;
 use crate::host::sys;
 use anyhow::{ensure, Context, Result};
 use holon_cluster_state::volumes::FileSystem;
-use rustix::fs::{ioctl_blkpbszget, ioctl_blksszget};
 use std::fs::{self, File};
 use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsFd;
@@ -132,14 +130,9 @@ pub(super) fn is_writable(path: &str) -> Result<bool> {
 }
 
 /// Creates a file system. A discard would punch holes into the files of a mirror.
-pub(super) fn format(path: &str, kind: &str, is_mirror: bool) -> Result<()> {
+pub(super) fn format(path: &str, kind: &str) -> Result<()> {
     match kind {
-        "xfs" => {
-            let file = open(path)?;
-            let options = spare::xfs_options(ioctl_blksszget(&file)?, ioctl_blkpbszget(&file)?);
-            let options = if is_mirror { options } else { &[] };
-            run("mkfs.xfs", &[options, &["-q", "-f", "-K", path]].concat())
-        }
+        "xfs" => run("mkfs.xfs", &["-q", "-f", "-K", path]),
         _ => run("mkfs.ext4", &["-q", "-F", "-b4096", "-m0", "-Enodiscard", path]),
     }
     .map(drop)

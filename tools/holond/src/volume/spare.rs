@@ -1,8 +1,9 @@
 //! Finds a place on a mounted mirror that its file system neither uses nor shows.
 //!
 //! ext4 reserves an inode without a name for a boot loader, and has an ioctl that gives it the
-//! blocks of a file. XFS begins with four sectors of headers, and never touches the rest of their
-//! block. Neither place moves when the file system grows, and both are written through the device.
+//! blocks of a file. Each allocation group of XFS begins with four sectors of headers, and the
+//! rest of their block is unused. Neither place moves when the file system grows, and both are
+//! written through the device.
 
 use crate::host::sys;
 use std::fs::File;
@@ -63,7 +64,7 @@ impl Device {
         let mut first = [0; BLOCK];
         self.cached.read_exact_at(&mut first, 0)?;
         match first.starts_with(b"XFSB") {
-            true => Ok(xfs_room(&first)),
+            true => Ok(xfs_room(&first, rustix::fs::ioctl_blkpbszget(&self.cached)?)),
             false => self.ext4_room(&first[EXT4_SUPERBLOCK_AT..]),
         }
     }
@@ -121,12 +122,17 @@ fn little(bytes: &[u8], at: usize, len: usize) -> u64 {
     bytes[at..at + len].iter().rev().fold(0, |value, byte| value << 8 | u64::from(*byte))
 }
 
-/// With larger sectors, the headers fill whole blocks.
-fn xfs_room(superblock: &[u8; BLOCK]) -> Room {
-    let block = u32::from_be_bytes([4, 5, 6, 7].map(|at| superblock[at]));
-    let sector = u16::from_be_bytes([102, 103].map(|at| superblock[at]));
-    match usize::from(sector) == SECTOR && block >= BLOCK as u32 {
-        true => Room::At(Place { offset: (XFS_HEADERS * SECTOR) as u64, len: SECTOR }),
+/// Larger sectors of the file system leave no room, and with larger ones of the disk, each stamp
+/// would rewrite the headers. A loop device hides those, so the primary superblock is avoided too.
+fn xfs_room(superblock: &[u8; BLOCK], physical_sector: u32) -> Room {
+    let big = |at: usize, len| {
+        superblock[at..at + len].iter().fold(0, |value, byte| value << 8 | u64::from(*byte))
+    };
+    let (block, group_blocks, groups, sector) = (big(4, 4), big(84, 4), big(88, 4), big(102, 2));
+    let is_small = [sector, physical_sector.into()] == [SECTOR as u64; 2];
+    let offset = group_blocks * block + (XFS_HEADERS * SECTOR) as u64;
+    match is_small && block >= BLOCK as u64 && groups > 1 {
+        true => Room::At(Place { offset, len: SECTOR }),
         false => Room::None,
     }
 }
@@ -135,20 +141,11 @@ fn xfs_room(superblock: &[u8; BLOCK]) -> Room {
 /// stays where it is, and the file becomes empty.
 pub(super) fn hide(file: &File) -> io::Result<()> {
     sys::ioctl_record(file.as_fd(), EXT4_IOC_SWAP_BOOT, &mut ())?;
-    Ok(rustix::fs::syncfs(file)?)
+    file.sync_all()
 }
 
 /// Reads the first block of a device from the disk itself.
 pub(super) fn read_first_block(path: &str) -> io::Result<()> {
     let device = File::options().read(true).custom_flags(libc::O_DIRECT).open(path)?;
     device.read_exact_at(&mut Aligned([0; BLOCK]).0, 0)
-}
-
-/// The options with which `mkfs.xfs` leaves a place on a device, given its logical and physical
-/// sector size. The log's frequent writes stay aligned to the physical sectors.
-pub(super) fn xfs_options(logical: u32, physical: u32) -> &'static [&'static str] {
-    match logical as usize == SECTOR && physical > logical {
-        true => &["-ssize=512", "-lsu=4096"],
-        false => &[],
-    }
 }

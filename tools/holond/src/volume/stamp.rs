@@ -14,10 +14,10 @@ use anyhow::{bail, Context, Result};
 use holon_cluster_state::volumes::{Action, Stamp};
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 
 /// Programs expect this directory in a volume, and leave it alone.
 const DIRECTORY: &str = "lost+found";
@@ -96,23 +96,17 @@ pub(super) fn write(
     Ok(Stamp { offset: place.offset, ..stamp })
 }
 
-/// Tests a shared disk, which has only one copy and thus needs no stamp.
-pub(super) fn write_nameless(top: BorrowedFd<'_>, device: &str) -> io::Result<()> {
+/// Tests a shared disk, which has only one copy and thus needs no stamp. Even a file without a name
+/// would raise events for a service that watches its volume.
+pub(super) fn check_disk(top: BorrowedFd<'_>, device: &str) -> io::Result<()> {
+    check_file_system(top)?;
     if former_file(top).is_some() {
         remove_file(top);
     }
-    let write = || {
-        let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::openat(top, ".", flags, Mode::empty())?);
-        file.write_all_at(&[0; BLOCK], 0).and_then(|()| file.sync_data())
-    };
-    match write() {
-        Err(error) if error.kind() == io::ErrorKind::StorageFull => spare::read_first_block(device),
-        result => result,
-    }
+    spare::read_first_block(device)
 }
 
-/// Fails if the file system was aborted or shut down, which a write to its device does not notice.
+/// Fails if the file system was aborted or shut down, which I/O to its device does not notice.
 /// Removing an attribute that does not exist needs a transaction, but changes nothing.
 fn check_file_system(top: BorrowedFd<'_>) -> io::Result<()> {
     match rustix::fs::removexattr(format!("/proc/self/fd/{}", top.as_raw_fd()), "trusted.holon") {
@@ -137,6 +131,10 @@ fn write_file(top: BorrowedFd<'_>, id: u32, last: Stamp) -> io::Result<(Stamp, F
         open()
     };
     let file = open().or_else(create)?;
+    if file.metadata()?.mode() & 0o044 == 0 {
+        // The stamp works without this.
+        let _ = make_readable(top, &file);
+    }
     let (stamp, text) = next(id, last, &[read(&file, id, 0)?]);
     // It fills a block, so that it is not stored in its inode.
     let mut bytes = text.into_bytes();
@@ -153,11 +151,28 @@ fn former_file(top: BorrowedFd<'_>) -> Option<File> {
     (len == 0 || start == MAGIC).then_some(file)
 }
 
-/// Also removes the directory, if it was made for the file and is empty. The one that `mkfs.ext4`
-/// makes has several blocks. After a failure, the next stamp tries again.
+/// The directory, and whether it was made for the file and has nothing else. The one that
+/// `mkfs.ext4` makes has several blocks.
+fn directory(top: BorrowedFd<'_>) -> io::Result<(File, bool)> {
+    let directory = open(top, DIRECTORY, OFlags::RDONLY | OFlags::DIRECTORY)?;
+    let data = directory.metadata()?;
+    // The first two entries are `.` and `..`.
+    let has_others = rustix::fs::Dir::read_from(&directory)?.nth(3).is_some();
+    Ok((directory, data.uid() == 0 && data.len() <= BLOCK as u64 && !has_others))
+}
+
+/// Keeps programs such as `tar` from failing when the service's user runs them on the volume.
+fn make_readable(top: BorrowedFd<'_>, file: &File) -> io::Result<()> {
+    if let (directory, true) = directory(top)? {
+        directory.set_permissions(Permissions::from_mode(0o755))?;
+        file.set_permissions(Permissions::from_mode(0o644))?;
+    }
+    Ok(())
+}
+
+/// Also removes a directory that was made for the file. The next stamp repeats a failed attempt.
 fn remove_file(top: BorrowedFd<'_>) {
-    let Ok(directory) = open(top, DIRECTORY, OFlags::RDONLY | OFlags::DIRECTORY) else { return };
-    let is_ours = directory.metadata().is_ok_and(|it| it.uid() == 0 && it.len() <= BLOCK as u64);
+    let Ok((directory, is_ours)) = directory(top) else { return };
     if rustix::fs::unlinkat(&directory, NAME, AtFlags::empty()).is_ok() && is_ours {
         let _ = rustix::fs::unlinkat(top, DIRECTORY, AtFlags::REMOVEDIR);
     }

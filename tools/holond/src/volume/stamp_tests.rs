@@ -137,7 +137,7 @@ fn xfs_shows_no_stamp() {
     if !allows_spare_places() {
         return;
     }
-    let Some(mut volume) = xfs(&spare::xfs_options(512, 4096).join(" ")) else { return };
+    let Some(mut volume) = xfs("-ssize=512") else { return };
     assert!(volume.has(volume.stamp(&[]).expect("stamped")));
     assert_eq!(volume.listing(), "");
     volume.survives_use("xfs_repair -n");
@@ -184,15 +184,24 @@ fn a_file_system_without_room_keeps_the_file() {
 }
 
 #[test]
-fn a_shared_disk_is_probed_without_a_name_even_if_it_is_full() {
+fn a_shared_disk_loses_the_released_file() {
     holon_simkit::needs_root!();
     let volume = Volume::new(EXT4);
     stamp_as_release_0_3_0(&volume, 1);
-    for (prepare, listing) in [(":", "lost+found"), ("yes >$TOP/x || sync $TOP/x", "lost+found x")]
-    {
-        volume.sh(prepare);
-        write_nameless(volume.top(), &volume.device).expect("probed");
-        assert_eq!(volume.listing(), listing);
+    check_disk(volume.top(), &volume.device).expect("checked");
+    assert_eq!(volume.listing(), "lost+found");
+}
+
+#[test]
+fn a_file_that_stays_on_xfs_is_readable_unless_it_has_company() {
+    holon_simkit::needs_root!();
+    for (others, modes) in [("", "755 644"), ("recovered", "700 600")] {
+        let Some(volume) = xfs("-ssize=4096") else { return };
+        volume.sh(&format!(
+            "umask 77; mkdir $TOP/{DIRECTORY}; touch $TOP/{FILE} $TOP/{DIRECTORY}/{others}"
+        ));
+        volume.stamp(&[]).expect("stamped");
+        assert_eq!(volume.sh(&format!("stat -c %a $TOP/{DIRECTORY} $TOP/{FILE} | xargs")), modes);
     }
 }
 
@@ -204,7 +213,7 @@ fn a_file_system_that_has_shut_down_fails_the_stamp() {
         volume.stamp(&[]).expect("stamped");
         let top = File::open(volume.path()).expect("opened");
         sys::ioctl_record(top.as_fd(), FS_IOC_SHUTDOWN, &mut 1_u32).expect("shut down");
-        let results = [volume.stamp(&[]).map(drop), write_nameless(volume.top(), &volume.device)];
+        let results = [volume.stamp(&[]).map(drop), check_disk(volume.top(), &volume.device)];
         assert_eq!(results.map(|it| it.expect_err("dead").raw_os_error()), [Some(libc::EIO); 2]);
     }
 }

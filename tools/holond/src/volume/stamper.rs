@@ -90,7 +90,7 @@ fn serve(input: impl BufRead, mut output: impl Write) -> Result<()> {
         let order: Order = serde_json::from_str(&line?)?;
         let write = |top: File| match &order.logged {
             Some(logged) => stamp::write(top.as_fd(), &order.device, order.id, order.last, logged),
-            None => stamp::write_nameless(top.as_fd(), &order.device).map(|()| order.last),
+            None => stamp::check_disk(top.as_fd(), &order.device).map(|()| order.last),
         };
         let result = top(&order).and_then(|top| top.map(write).transpose());
         let answer: Answer = result.map_err(|it| it.raw_os_error().unwrap_or(libc::EINVAL));

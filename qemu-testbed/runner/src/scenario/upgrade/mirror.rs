@@ -67,9 +67,7 @@ fn has_files(cluster: &Cluster, expected: &str) -> Result<()> {
 /// Puts earlier states in place of node1's copies, which must then be refilled.
 fn restore_snapshots(cluster: &Cluster) -> Result<()> {
     // The log gets a stamp every 3 s, and the counter rises twice a second.
-    let count =
-        "dd if=xfs.img iflag=direct bs=4k count=1 status=none | tail -c +2049 | head -n 1 | \
-                 cut -d ' ' -f 4";
+    let count = "debugfs -c -R 'cat <5>' ext4.img 2>&1 | grep -a ^holon | cut -d ' ' -f 4";
     let copy = "for it in ext4 xfs; do cp $it.img $it.old; done";
     let wait = format!("end=$(($({count}) + 30)); until [ $({count}) -gt $end ]; do sleep 1; done");
     let stop = "for it in /run/holon/volumes/*.res; do drbdsetup down $(basename $it .res); done";
