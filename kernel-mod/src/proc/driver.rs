@@ -31,7 +31,8 @@ use super::{
     },
     surrogate::{
         departures::{self, DEPARTURES},
-        record::{ExitStatus, Role, RECORDS},
+        record::{ExitStatus, Record, Role, RECORDS},
+        shutdown,
         signals::{self, EXITED_GROUPS},
     },
     types::{ids::is_local, outcome::StepResult},
@@ -273,13 +274,20 @@ fn process_exited(
                 listed::count(&mut proc.tables.lock(), &record, None);
                 signals::hang_up_foreground(&record);
                 let told = record.state.lock().exit.is_some();
-                if !told && Some(slot) != net::own_slot() {
+                if !told && Some(slot) != net::own_slot() && !is_lost_guest(proc, &record, ended) {
                     signals::forward_kill(&record, group_killer);
                 }
             }
         }
     }
     with_mover(proc, |mover, now| mover.ended(now, process));
+}
+
+/// Whether this node's shutdown has killed a surrogate in another home's job. The body then counts
+/// as lost when the session ends. A forwarded `SIGKILL` would look like a user's.
+fn is_lost_guest(proc: &Runtime, surrogate: &Record, ended: &ExitStatus) -> bool {
+    let is_ours = proc.tables.lock().jobs.get(surrogate.process.job).is_ok_and(|it| !it.is_away());
+    !is_ours && shutdown::is_lost(surrogate.peer().0, ended)
 }
 
 /// A watched process has received `SIGSTOP`. A surrogate forwards that itself, except while its

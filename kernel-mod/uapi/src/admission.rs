@@ -42,8 +42,9 @@ pub const ADMISSION_CORDONED: u32 = 1;
 /// Pages held here are to leave; only along with [`ADMISSION_CORDONED`].
 pub const ADMISSION_LEAVING: u32 = 2;
 /// The node is shutting down. The exit of a killed body is not reported, so its origin treats it as
-/// lost with the node. [`ADMISSION_GET`] omits this flag. Clearing it ends the sessions with those
-/// origins, so that they learn of the loss.
+/// lost with the node. The same holds for a surrogate in another home's job, and its body's node.
+/// [`ADMISSION_GET`] omits this flag. Clearing it ends the sessions with those nodes, so that they
+/// learn of the loss.
 pub const ADMISSION_ENDING: u32 = 4;
 /// Only the processes of this node's own jobs and those that return are accepted, and pages held
 /// here are to leave. Not together with [`ADMISSION_CORDONED`].

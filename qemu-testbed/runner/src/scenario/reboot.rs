@@ -9,7 +9,7 @@ use crate::instance::control::Boot;
 use crate::instance::ready;
 use crate::place;
 use crate::process::quote;
-use crate::support::cluster::{eventually, Cluster, SOON};
+use crate::support::cluster::{eventually, exit, Cluster, SOON};
 use crate::support::counters::{self, until_changed, STARTED};
 use crate::support::counting;
 use crate::support::homes::{field, Worker};
@@ -188,12 +188,13 @@ fn past_deadline(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// systemd kills the shutdown command of node2 at its timeout. The guest that is left there counts
-/// as lost, and is restarted.
+/// as lost, and is restarted. An orphan whose surrogate is there counts as lost too.
 fn killed_by_systemd(cluster: &mut Cluster) -> Result<()> {
     const DROP_IN: &str = "/run/systemd/system/holond-shutdown.service.d";
     const HANGS: &str = r"[Service]\nExecStop=\nExecStop=/bin/sleep 1000\nTimeoutStopSec=15\n";
     let job = cluster.run(1, "--restart exec -- sleep 1000")?;
     cluster.migrate(&cluster.find(1, job, "sleep")?, 2)?;
+    let orphaned = orphan_from_node2(cluster)?;
     cluster.sh(2, &format!("mkdir -p {DROP_IN} && printf '{HANGS}' >{DROP_IN}/hangs.conf"))?;
     // The connection may close before the status arrives.
     cluster.capture(2, "systemctl daemon-reload && systemctl halt")?;
@@ -205,7 +206,25 @@ fn killed_by_systemd(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &format!("clusterctl job kill {job}"))?;
     cluster.ended(1, job, SOON)?;
     cluster.kill(2)?;
-    cluster.start(2)
+    cluster.start(2)?;
+    cluster.ended(1, orphaned, SOON)?;
+    let waited = cluster.capture(1, &format!("clusterctl job wait {orphaned}"))?;
+    ensure!(waited.status.code() == Some(exit::NODE_LOST), "the orphan's job gave {waited:?}");
+    Ok(())
+}
+
+/// A job of node1 whose command has succeeded on node2, and has left a child that is now on node3.
+fn orphan_from_node2(cluster: &Cluster) -> Result<u32> {
+    let job = cluster.run(1, "--no-balance -- sh -c 'trap : USR1; sleep 2000; sleep 3000 &'")?;
+    cluster.find(1, job, "sleep 2000")?;
+    let shell = cluster.find(1, job, "sh")?;
+    cluster.migrate(&shell, 2)?;
+    cluster.sh(1, &format!("clusterctl job kill {job} -s USR1"))?;
+    eventually("the shell to exit", SOON, || {
+        Ok(cluster.process(1, &shell)?.is_none().then_some(()))
+    })?;
+    cluster.migrate(&cluster.find(1, job, "sleep 3000")?, 3)?;
+    Ok(job)
 }
 
 /// A restartable job of node1 whose process is on node2 and has to stay there.

@@ -15,7 +15,7 @@ use crate::drain::overtime::{Overtime, Verdict, REMINDER};
 use crate::home_move::returns;
 use crate::host::cgroup::{self, Instance};
 use crate::host::{systemd, tasks, text};
-use crate::job::lifecycle::end;
+use crate::job::lifecycle::{end, loss};
 use crate::job::Jobs;
 use crate::kernel::Device;
 use crate::service;
@@ -164,12 +164,11 @@ pub(crate) fn serve(
     // This includes a job that was still starting during the earlier calls.
     give_back(jobs, REASON, |_| true);
     let say = |line| drop(connection.send(&Reply::Progress { line }));
-    let (guests, ours) = by_home(jobs);
-    end_jobs(&ours, say);
+    end_jobs(&by_home(jobs).1, say);
     // Wait only after this home's jobs have ended, because their memory need not be fetched.
     let fetched =
         if moves { evacuate::wait_for_fetches(&jobs.cluster, connection, end) } else { Ok(()) };
-    lose(jobs.node.device.as_deref(), &guests, say);
+    lose_guests(jobs, say);
     moved.and(fetched)?;
     let _ = connection.send(&Reply::Done { note: String::new() });
     Ok(())
@@ -253,8 +252,15 @@ fn by_home(jobs: &Jobs) -> (Vec<Instance>, Vec<Instance>) {
     left_here(|job| is_guest(Some(jobs.node.own()), home(job)))
 }
 
-pub(super) fn lose_guests(jobs: &Jobs, say: impl Fn(String)) {
-    lose(jobs.node.device.as_deref(), &by_home(jobs).0, say);
+pub(super) fn lose_guests(jobs: &Arc<Jobs>, say: impl Fn(String)) {
+    let guests = by_home(jobs).0;
+    // A home would count the orphans that have left as lost, and miss the unreported losses.
+    std::thread::scope(|scope| {
+        for instance in &guests {
+            scope.spawn(|| loss::report(jobs, instance.job));
+        }
+    });
+    lose(jobs.node.device.as_deref(), &guests, say);
 }
 
 /// Ends the local processes of this home's jobs, including their inits.
