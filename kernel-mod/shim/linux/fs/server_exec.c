@@ -25,7 +25,7 @@ struct exec_trial {
 	const struct cred *caller;
 	struct task_struct *init;
 	struct task_struct *helper; /* only compared */
-	bool is_unconfined;
+	bool is_answered, is_confined;
 };
 
 static LIST_HEAD(exec_trials);
@@ -104,8 +104,8 @@ bool holon_exec_trial_ends(struct linux_binprm *bprm)
 			continue;
 		it->helper = NULL;
 		/* CONFIG_STATIC_USERMODEHELPER substitutes another program. */
-		it->is_unconfined = !strcmp(bprm->filename, TRIAL_PROGRAM) &&
-				    !holon_is_confined(bprm->cred, current_cred(), NULL);
+		it->is_answered = !strcmp(bprm->filename, TRIAL_PROGRAM);
+		it->is_confined = holon_is_confined(bprm->cred, current_cred(), NULL);
 		return true;
 	}
 	return false;
@@ -116,6 +116,7 @@ bool kpi_server_confines(struct kpi_server *server, const struct kpi_path *progr
 	struct exec_trial trial = { .path = server_path(program), .caller = current_cred() };
 	char *argv[] = { "holon-trial", NULL }, *envp[] = { NULL };
 	struct subprocess_info *info;
+	int rc;
 
 	/* No active security module keeps anything in credentials. */
 	if (!trial.caller->security)
@@ -129,10 +130,12 @@ bool kpi_server_confines(struct kpi_server *server, const struct kpi_path *progr
 	info = call_usermodehelper_setup(TRIAL_PROGRAM, argv, envp, GFP_KERNEL, trial_init, NULL,
 					 &trial);
 	/* The wait must not be killable, or an abandoned helper would run the program. */
-	if (info)
-		call_usermodehelper_exec(info, UMH_WAIT_EXEC);
+	rc = info ? call_usermodehelper_exec(info, UMH_WAIT_EXEC) : -ENOMEM;
 	scoped_guard(spinlock, &exec_trials_lock)
 		list_del(&trial.link);
 	put_task_struct(trial.init);
-	return !trial.is_unconfined;
+	if (!trial.is_answered)
+		pr_notice_ratelimited("holon: a program has to start at home, because a usermode "
+				      "helper could not try to execute it (error %d)\n", rc);
+	return !trial.is_answered || trial.is_confined;
 }

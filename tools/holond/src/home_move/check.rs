@@ -90,7 +90,7 @@ fn of_target(it: &HomeMoves, job: &Candidate, how: &LeaveHome) -> Result<(), Blo
     }
     // A returning job gets the software that it would have had if it had stayed.
     match job.record.files_at(to).is_portable() {
-        true => software::check(&it.files, to),
+        true => software::check(&it.files, job, to),
         false => Ok(()),
     }
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const SELINUX_ENFORCE: &str = "sys/fs/selinux/enforce";
 const APPARMOR_PROFILES: &str = "sys/kernel/security/apparmor/policy/profiles";
@@ -45,12 +45,15 @@ impl Module {
     /// Whether a process with this label would gain from getting the daemon's.
     fn confines(self, label: &str, of_daemon: &str) -> bool {
         let is_free = match self {
-            // A profile in complain mode still enforces its deny rules.
-            Self::AppArmor => label == "unconfined" || label.ends_with(" (unconfined)"),
-            // SELinux has no mark for these domains, but all its policies name them alike.
-            Self::SeLinux => {
-                label.split(':').nth(2).is_some_and(|it| it.starts_with("unconfined_"))
+            // A process in complain mode, as in a classic snap, may drop its profile itself.
+            Self::AppArmor => {
+                label == "unconfined"
+                    || [" (unconfined)", " (complain)"].iter().any(|it| label.ends_with(it))
             }
+            // SELinux has no mark for these domains, but its policies name them alike.
+            Self::SeLinux => label.split(':').nth(2).is_some_and(|it| {
+                it.starts_with("unconfined_") || ["initrc_t", "system_cronjob_t"].contains(&it)
+            }),
             Self::Smack => false,
         };
         !is_free && label != of_daemon
@@ -86,15 +89,23 @@ fn of_process(root: &Path, pid: i32, connected: Option<String>) -> Result<Option
     Ok(confining.map(|label| module.describe(&label)))
 }
 
-/// Names the parts of a machine's policy that confine a program when it is executed. Their rules
-/// are not described, because those differ between versions, as packages may.
-pub(crate) fn policy(root: &Path) -> BTreeSet<String> {
+/// Names the parts of a machine's policy that can confine a program below one of these directories.
+/// Their rules are not described, because those differ between versions, as packages may.
+pub(crate) fn policy(root: &Path, tops: &[PathBuf]) -> BTreeSet<String> {
+    let may_match = |attachment: &str| {
+        // The kernel shows `<unknown>` if it has only the compiled pattern.
+        let fixed =
+            attachment.split(['*', '?', '[', '{', '@', '\\', '<']).next().unwrap_or_default();
+        let has_inside = |top: &PathBuf| {
+            Path::new(fixed).starts_with(top) || top.to_string_lossy().starts_with(fixed)
+        };
+        tops.iter().any(has_inside)
+    };
     let profile = |directory: &Path| {
         let read = |name| fs::read(directory.join(name)).ok().map(|it| trimmed(&it));
         let (name, attachment, mode) = (read("name")?, read("attach")?, read("mode")?);
-        // The profiles of containers and virtual machines have only a name.
-        let attaches = attachment != name || name.starts_with('/');
-        (attaches && mode != "unconfined").then(|| Module::AppArmor.describe(&name))
+        // The profiles of containers and virtual machines have their name there, which is no path.
+        (may_match(&attachment) && mode != "unconfined").then(|| Module::AppArmor.describe(&name))
     };
     match Module::enforcing(root) {
         None => BTreeSet::new(),
@@ -130,10 +141,15 @@ mod tests {
     #[test]
     fn only_a_profile_that_restricts_something_confines() {
         let of = |label| verdict("apparmor/current", "0", ["unconfined\n", label]);
-        for free in ["unconfined\n", "code (unconfined)\n", "crun//&unconfined (unconfined)\n"] {
+        for free in [
+            "unconfined\n",
+            "code (unconfined)\n",
+            "snap.code.code (complain)\n",
+            "crun//&unconfined (unconfined)\n",
+        ] {
             assert_eq!(of(free), None);
         }
-        for label in ["p (complain)", "p (kill)", "a//&b (mixed)", "p (unconfined) (enforce)"] {
+        for label in ["p (kill)", "a//&b (mixed)", "p (unconfined) (enforce)"] {
             assert_eq!(of(label), Some(format!("the AppArmor profile {label}")));
         }
         assert_eq!(verdict("apparmor/current", "0", ["p (enforce)\n"; 2]), None);
@@ -144,6 +160,7 @@ mod tests {
         const DAEMON: &str = "system_u:system_r:unconfined_service_t:s0\0";
         let of = |enforce, label| verdict("current", enforce, [DAEMON, label]);
         assert_eq!(of("1", "unconfined_u:unconfined_r:unconfined_t:s0-s0:c0.c1023\0"), None);
+        assert_eq!(of("1", "system_u:system_r:system_cronjob_t:s0"), None);
         let sandbox = "unconfined_u:unconfined_r:sandbox_t:s0";
         assert_eq!(of("1", sandbox), Some(format!("the SELinux context {sandbox}")));
         assert_eq!(of("0", sandbox), None);
@@ -173,6 +190,8 @@ mod tests {
         for (index, values) in [
             ["/usr/bin/man\n", "/usr/bin/man\n", "enforce\n"],
             ["reader\n", "<unknown>\n", "complain\n"],
+            ["snapd\n", "/snap/snapd/7/snap-confine\n", "enforce\n"],
+            ["wide\n", "/{usr/,}bin/wide\n", "enforce\n"],
             ["docker-default\n", "docker-default\n", "enforce\n"],
             ["code\n", "/usr/bin/code\n", "unconfined\n"],
         ]
@@ -183,9 +202,11 @@ mod tests {
             files.extend(["name", "attach", "mode"].map(path).into_iter().zip(values));
         }
         let root = machine(&Vec::from_iter(files.iter().map(|it| (&*it.0, it.1))));
-        let expected = ["the AppArmor profile /usr/bin/man", "the AppArmor profile reader"];
-        assert_eq!(Vec::from_iter(policy(root.path())), expected);
-        assert_eq!(policy(machine(&[(SELINUX_ENFORCE, "1")]).path()).len(), 1);
-        assert!(policy(machine(&[(SELINUX_ENFORCE, "0")]).path()).is_empty());
+        let of = |root: &tempfile::TempDir, top: &str| policy(root.path(), &[top.into()]);
+        let names = ["/usr/bin/man", "reader", "wide"];
+        assert_eq!(of(&root, "/usr"), names.map(|it| Module::AppArmor.describe(it)).into());
+        assert_eq!(of(&root, "/").len(), names.len() + 1);
+        assert_eq!(of(&machine(&[(SELINUX_ENFORCE, "1")]), "/").len(), 1);
+        assert!(of(&machine(&[(SELINUX_ENFORCE, "0")]), "/").is_empty());
     }
 }

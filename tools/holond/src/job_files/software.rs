@@ -7,10 +7,12 @@
 //! The new home must also confine the programs that the old one does.
 
 use super::blocked::{refusal, Blocked, Cause};
+use super::candidate::Candidate;
 use super::digest::path_of;
 use super::digest::FileDigest;
 use super::JobFiles;
 use crate::host::{confinement, mounts, text};
+use crate::init::portable::{CONFIGURATION, SCRATCH, SYSTEM};
 use crate::rpc::{request, CallError};
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::arg::Arg;
@@ -59,8 +61,8 @@ enum Content {
 }
 
 /// Checks the node in slot `to`.
-pub(crate) fn check(it: &JobFiles, to: u32) -> Result<(), Blocked> {
-    check_policy(it, to)?;
+pub(crate) fn check(it: &JobFiles, job: &Candidate, to: u32) -> Result<(), Blocked> {
+    check_policy(it, job, to)?;
     // Moves to one node share a check, and do not wait for that of another.
     let of_node = it.software.0.lock().entry(to).or_default().clone();
     let mut checked = of_node.lock();
@@ -80,9 +82,13 @@ pub(crate) fn check(it: &JobFiles, to: u32) -> Result<(), Blocked> {
 }
 
 /// A job could otherwise execute a program there without the profile that it has here.
-fn check_policy(it: &JobFiles, to: u32) -> Result<(), Blocked> {
+fn check_policy(it: &JobFiles, job: &Candidate, to: u32) -> Result<(), Blocked> {
     const TIME: Duration = Duration::from_secs(30);
-    let (ours, name) = (confinement::policy(Path::new("/")), it.node.config.name(to));
+    let others = SCRATCH.directories.iter().chain(CONFIGURATION.directories).map(|it| it.1);
+    let mut visible = job.carried_paths();
+    visible.extend(SYSTEM.into_iter().chain(others).map(PathBuf::from));
+    visible.extend(job.nfs.iter().map(|it| it.path()));
+    let (ours, name) = (confinement::policy(Path::new("/"), &visible), it.node.config.name(to));
     if ours.is_empty() {
         return Ok(());
     }
@@ -241,7 +247,8 @@ request!(ListPolicy => BTreeSet<String>);
 pub(crate) fn register(handle: &Arc<JobFiles>) {
     let handlers = &handle.cluster.handlers;
     handlers.add(handle, |_, ComparePackages(names), _| has_packages(&names).map_err(refusal));
-    handlers.add(handle, |_, ListPolicy {}, _| Ok(confinement::policy(Path::new("/"))));
+    handlers
+        .add(handle, |_, ListPolicy {}, _| Ok(confinement::policy(Path::new("/"), &["/".into()])));
     handlers.add(handle, |_, CompareListing(all), _| compare(all).map_err(refusal));
     handlers.add(handle, |it, CompareContents(files), _| {
         it.digests.compare(Path::new("/"), &files).map_err(refusal)

@@ -140,7 +140,7 @@ fn callers(cluster: &Cluster, job: u32) -> Result<()> {
 
 /// A confined process is neither moved nor saved, and no job gets a home without the profile.
 fn moves(cluster: &Cluster, portable: u32) -> Result<()> {
-    let job = cluster.run(1, &format!("--cwd {DIR} -- ./jail sleep 1000"))?;
+    let job = cluster.run(1, &format!("--cwd / -- {DIR}/jail sleep 1000"))?;
     let id = cluster.find(1, job, "sleep")?;
     let (confined, lacks) = ("confined by a security module", "lacks the AppArmor profile reader");
     for (words, why) in [
