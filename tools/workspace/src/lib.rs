@@ -37,6 +37,7 @@ pub use origin::check;
 pub use report::Report;
 pub use repository::{outside_repository, OutsideRepository};
 pub use results::pull;
+pub use scan::is_encrypted;
 pub use sources::push;
 pub use state::{lock_kept_versions, state_directory};
 pub use workspace::{Workspace, Workspaces};

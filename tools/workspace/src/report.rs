@@ -51,11 +51,11 @@ pub(crate) enum Activity {
 impl Report {
     /// Whether there was neither a refusal nor a conflict, and no result is missing or unfinished.
     pub fn is_complete(&self) -> bool {
-        use Reason::{Discarded, Ignored, MaybeStale, NotEmpty, Protected, Rebooted};
+        use Reason::{Discarded, Ignored, MaybeStale, NotEmpty, Protected, Rebooted, SentInClear};
         let is_harmless = |note: &Note| {
             matches!(
                 note.reason,
-                Protected | Ignored | Discarded | NotEmpty | Rebooted | MaybeStale
+                Protected | Ignored | Discarded | NotEmpty | Rebooted | MaybeStale | SentInClear
             )
         };
         !self.is_withheld
@@ -166,6 +166,8 @@ pub(crate) enum Reason {
     Unreadable,
     #[error("left out: it is encrypted, which its copy would not be")]
     Encrypted,
+    #[error("it is encrypted, but its workspace and its kept versions may not be")]
+    SentInClear,
     #[error("protected: the job's changes to it were not brought back")]
     Protected,
     #[error("stays in the workspace, like all results that match .holonignore")]

@@ -20,6 +20,9 @@ pub(crate) fn sources(root: &Path, report: &mut Report) -> Result<Vec<Entry>> {
     let ignore = Ignore::load(root)?;
     // The user has asked for this directory to be sent, but may not think of those inside it.
     let sends_encrypted = is_encrypted(&root.join("."));
+    if sends_encrypted {
+        report.note(b".", Reason::SentInClear);
+    }
     walk(root, &mut |entry| {
         let is_directory = entry.kind == Kind::Directory;
         if names::is_reserved(names::split(&entry.path).1)
@@ -39,7 +42,7 @@ pub(crate) fn sources(root: &Path, report: &mut Report) -> Result<Vec<Entry>> {
 }
 
 /// Whether fscrypt encrypts an entry.
-fn is_encrypted(path: &Path) -> bool {
+pub fn is_encrypted(path: &Path) -> bool {
     use rustix::fs::{statx, AtFlags, StatxAttributes, StatxFlags, CWD};
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
     statx(CWD, path, flags, StatxFlags::empty())
@@ -133,12 +136,14 @@ mod tests {
     fn encrypted_entries_are_sent_only_from_an_encrypted_directory() {
         holon_simkit::needs_root!();
         holon_simkit::encryption::with_encryption(|top| {
-            let sent = |name| {
-                let all = sources(&top.join(name), &mut Report::default()).expect("listed");
-                Vec::from_iter(all.into_iter().map(|it| it.path))
-            };
-            assert_eq!(sent("mixed"), [b"file"]);
-            assert_eq!(sent("mixed/secret"), [b"file"]);
+            for (name, reason) in
+                [("mixed", Reason::Encrypted), ("mixed/secret", Reason::SentInClear)]
+            {
+                let mut report = Report::default();
+                let all = sources(&top.join(name), &mut report).expect("listed");
+                assert_eq!(Vec::from_iter(all.into_iter().map(|it| it.path)), [b"file"]);
+                assert_eq!(Vec::from_iter(report.notes.iter().map(|it| it.reason)), [reason]);
+            }
         });
     }
 }

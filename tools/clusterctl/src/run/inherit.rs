@@ -199,6 +199,8 @@ pub(super) struct Warnings {
     is_restartable: bool,
     /// Set if the caller has input that some run can get only by opening a file.
     input: Option<InputUse>,
+    /// Whether a drain could take the job along, were its working directory not encrypted.
+    is_held_by_encryption: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -216,7 +218,11 @@ impl Warnings {
             false => InputUse::Restart { has_file: input.is_some() },
         };
         let input = (needs_input_again(spec) && has_input()).then_some(input);
-        Self { attributes, descriptors, is_restartable: spec.restart == Restart::Exec, input }
+        let cwd = Path::new(&std::ffi::OsString::from(spec.cwd.clone())).join(".");
+        let is_held_by_encryption =
+            spec.detach && !spec.portable && holon_workspace::is_encrypted(&cwd);
+        let is_restartable = spec.restart == Restart::Exec;
+        Self { attributes, descriptors, is_restartable, input, is_held_by_encryption }
     }
 
     /// The warnings for a command that has received this much.
@@ -265,6 +271,13 @@ impl Warnings {
                 );
             }
             _ => {}
+        }
+        if self.is_held_by_encryption {
+            lines.push(
+                "its directory is encrypted, so it cannot be saved and may not survive a reboot; \
+                 to allow unencrypted copies, start it with `--carry .`"
+                    .into(),
+            );
         }
         let kept = tied_to_machine().into_iter();
         lines.extend(kept.map(|(what, tool)| {

@@ -3,6 +3,7 @@
 use anyhow::{ensure, Result};
 
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::writers::home_of;
 
 const TOP: &str = "/srv/fscrypt";
 const IMAGE: &str = "/var/tmp/fscrypt.img";
@@ -70,6 +71,10 @@ fn refusals(cluster: &Cluster) -> Result<()> {
         let line = within(directory, &format!("clusterctl run -d {options} -- true"));
         cluster.fails(1, &line, 125, WHY)?;
     }
+    for (directory, warns) in [("mixed/secret", true), ("mixed", false)] {
+        let said = cluster.sh(1, &within(directory, "clusterctl run -d -- true 2>&1"))?;
+        ensure!(said.contains("--carry .") == warns, "in {directory}, run said: {said}");
+    }
     stays(cluster, start(cluster, "mixed/secret", "-- sleep 1000")?)?;
     let deleted = "-- sh -c 'cp ../mixed/secret/file gone; exec <gone; rm gone; exec sleep 1000'";
     stays(cluster, start(cluster, "plain", deleted)?)?;
@@ -83,24 +88,24 @@ fn drain(cluster: &Cluster) -> Result<()> {
     let mapping = start(cluster, "plain", "-- ../mixed/secret/sleep 1000")?;
     let drain = "clusterctl drain node1 --carry --allow-wait --independent";
     let said = [" --dry-run", ""].map(|it| cluster.sh(2, &format!("{drain}{it} 2>&1; true")));
-    let nodes = [beside, inside, mapping].map(|job| {
-        let id = cluster.find(2, job, "sleep")?;
-        cluster.sees_on(2, &id, 1)
-    });
+    let homes = [beside, inside, mapping].map(|job| home_of(cluster, job).ok());
     let found = copies(cluster);
     cluster.sh(2, "clusterctl uncordon node1")?;
     for said in said {
         let said = said?;
         let line = said.lines().find(|it| it.contains("secret/sleep") && it.contains(WHY));
         ensure!(line.is_some(), "the drain does not say why job {mapping} stays:\n{said}");
-        let stayed = nodes.each_ref().map(Result::is_ok);
-        ensure!(stayed == [false, false, true], "which jobs have stayed: {stayed:?}\n{said}");
+        let stayed = homes.map(|it| it.map(|node| node == 1));
+        ensure!(
+            stayed == [false, false, true].map(Some),
+            "which jobs have stayed: {stayed:?}\n{said}"
+        );
     }
     let found = found?;
     ensure!(found.is_empty(), "the secret is in {found}");
     for job in [beside, inside, mapping] {
         eventually(&format!("job {job} to return"), SOON, || {
-            Ok(cluster.sees_on(1, &cluster.find(1, job, "sleep")?, 1).ok())
+            Ok((home_of(cluster, job)? == 1).then_some(()))
         })?;
         end(cluster, job)?;
     }
