@@ -45,7 +45,7 @@ explained: set[str] = set()
 
 
 def parse(text: str, number: int = 0) -> Report:
-    lines = re.findall(rf"^{number} (\S+)[ \t]*(.*?)\r*$", text, re.MULTILINE)
+    lines = re.findall(rf"^{number} (\S+)[ \t]*(.*?)[ \r]*$", text, re.MULTILINE)
     assert ("end", "") in lines, f"no report {number} in {text!r}"
     report = dict(lines)
     # Whether the two signals of the C library are ignored depends on how a parent was spawned.
@@ -88,7 +88,8 @@ def starters(shell: Shell) -> dict[str, Callable[[str], str]]:
         "shell-pipeline": lambda it: in_shell(shell, f"{it} | cat"),
         "pipeline": lambda it: user(f"echo data | {it} 4<deck 7>>more | cat")[0],
         "nohup": lambda it: user(f"nohup {it} <deck & wait $!")[0],
-        "odd": lambda it: user(f"nice {ABOUT} odd {it}")[0],
+        "nice": lambda it: user(f"nice -n 19 ionice -n 7 chrt -b 0 {it}")[0],
+        "odd": lambda it: user(f"{ABOUT} odd {it}")[0],
         "ssh": ssh,
         "unit": lambda it: unit(f"probe-{os.urandom(4).hex()}", it, *properties),
     }

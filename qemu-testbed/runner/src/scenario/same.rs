@@ -17,7 +17,7 @@ use crate::support::scripts::{play, script};
 /// In the order in which they run.
 pub(crate) const ALL: &[Scenario] = &[
     quick("same-about-itself", about_itself),
-    long("same-as-plain", as_plain).packaged(),
+    quick("same-as-plain", as_plain).packaged(),
     long("same-streams", streams).packaged(),
     long("same-job-control", |cluster| play(cluster, "plain/control.py")).packaged(),
     long("same-report", report::all_fields),
