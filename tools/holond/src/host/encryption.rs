@@ -1,8 +1,8 @@
 //! Recognizes the files that fscrypt encrypts.
 //!
 //! Holon's copies are not encrypted, so it makes them only within an encrypted directory that the
-//! job's user has named with `--carry`. No other encrypted directory becomes a carried one, so it is
-//! enough to ask whether the top of a carried directory is encrypted itself.
+//! job's user has named with `--carry`. No other encrypted directory becomes a carried one, so it
+//! is enough to ask whether the top of a carried directory is encrypted itself.
 
 use rustix::fs::{statx, AtFlags, FileType, StatxAttributes, StatxFlags, CWD};
 use std::fmt::Display;

@@ -61,7 +61,7 @@ const DAEMON: &[(&str, &str)] = &[
     (
         "job_files/",
         "carry kernel_state disk_node libraries software ordinary stubs arriving etc copy digest \
-         candidate links blocked",
+         encrypted candidate links blocked",
     ),
     ("service/", "commands notify health volumes control change trial runs settings admission"),
     ("service/notify/", "findings delivery hook"),
