@@ -24,8 +24,9 @@ await() {
 }
 # Runs a command after another has changed the mounts for it.
 with_mounts() { unshare --mount sh -c "$1 && $2"; }
+# This PATH has no tools, whose wrappers would depend on what other scenarios have installed.
 environment() {
-    env -i PATH=/usr/bin:/bin clusterctl run "$@" -- env | sed 's/^\(HOLON_JOB\)=.*/\1/'
+    env -i PATH=/nowhere /usr/bin/clusterctl run "$@" -- /usr/bin/env
 }
 
 begin() {
@@ -122,7 +123,7 @@ service() {
     lines 'monitored serve 1'
     lines 'clusterctl job exec --cwd /vol/data shop sh -c "ls -A; rmdir lost+found; touch own"'
     lines 'monitored serve 2'
-    lines 'clusterctl job exec --cwd /vol/data shop sh -c "echo \$V; find; tar -c . | tar -t"'
+    lines 'clusterctl job exec --cwd /vol/data shop sh -c "find; tar -c . | tar -t"'
     for words in 'job show shop' 'volume list' 'volume remove data' \
         'volume replace data node3 node1' 'job kill shop'; do
         ask "clusterctl -o json $words"
@@ -134,8 +135,8 @@ service() {
 
 # Starts the jobs that the loss of node3 will hit.
 doomed() {
-    clusterctl run -d --on node3 --no-balance --name homeless -- sleep 9998 >homeless.job
-    (clusterctl run --on node3 --no-balance -- sleep 9997; echo $? >attached) \
+    clusterctl run -d --on node3 --cwd / --no-balance --name homeless -- sleep 9998 >homeless.job
+    (clusterctl run --on node3 --cwd / --no-balance -- sleep 9997; echo $? >attached) \
         &>/dev/null </dev/null &
     await 60 '[ "$(clusterctl ps | grep -c "sleep 999[78]")" = 2 ]'
 }
@@ -163,7 +164,7 @@ loan() {
     await 120 'clusterctl ps | grep lender:'
     ask 'clusterctl -o json job list --name offered'
     ask 'clusterctl -o json ps --job $job'
-    ask 'user clusterctl -o json job exec $job true'
+    ask 'user clusterctl -o json job exec --cwd / $job true'
     ask 'user clusterctl -o json key list'
     ask 'user clusterctl -o json store list'
     install -o user saved ~user/offered.ckpt

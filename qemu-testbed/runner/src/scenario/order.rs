@@ -205,10 +205,12 @@ const ORDER: &[&[Scenario]] = &[
     soak::ALL,
     &[
         quick("upgrade-state", upgrade_state::run).packaged(),
-        quick("upgrade-answers", upgrade::answers::compare),
+        quick("upgrade-answers", upgrade::answers::compare).packaged(),
         long("upgrade-record-0-2-0", |it| upgrade::answers::make_record(it, V0_2_0))
+            .packaged()
             .prepared_by(upgrade::build_release),
         long("upgrade-record-0-3-0", |it| upgrade::answers::make_record(it, V0_3_0))
+            .packaged()
             .prepared_by(upgrade::build_0_3_0),
         long("upgrade-mirror", upgrade::mirror::run).prepared_by(upgrade::build_0_3_0),
         long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),

@@ -107,7 +107,7 @@ fn run_parts(cluster: &mut Cluster, output: &mut String) -> Result<()> {
     part(cluster, 1, "offer")?;
     outsider::authorize(cluster, (OUTSIDER, "root"), 1, "lab", "--lend")?;
     let unit = "--collect -u lend -p KillMode=mixed -p TimeoutStopSec=3min";
-    let lend = "clusterctl lend --to user@lab --any-software --store 50M";
+    let lend = "clusterctl lend --to user@lab --any-software --cpus 1 --disk 128M --store 50M";
     cluster.sh(OUTSIDER, &format!("systemd-run {unit} {lend}"))?;
     part(cluster, 1, "loan")?;
     cluster.sh(OUTSIDER, "systemctl stop lend")?;

@@ -12,7 +12,7 @@ const CONSTANT: &str =
 const VARYING: &str = "time started ended taken id main process output clusterctl holond module \
     version why what fix text note message fingerprint";
 /// The fields whose shape or presence depends on timing.
-const IGNORED: &str = "alarms cpu_ms measured fault_latencies";
+const IGNORED: &str = "alarms cpu_ms measured fault_latencies peers";
 /// The types of events that come or not, depending on timing.
 const OCCASIONAL: &str = "checkpoint-stored no-quorum";
 /// A later release may add facts that begin like this: fields and events.
