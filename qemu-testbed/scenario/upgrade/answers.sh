@@ -192,7 +192,7 @@ end() {
     await 120 'clusterctl events -o json | jq -e --arg since $since "[.items[] |
         select(.type == \"node-given-up\" and .time > \$since) | .node] | unique | length == 2"'
     answer events 'clusterctl events -o json'
-    rm -r $work ~user/offered ~user/offered.ckpt
+    rm -rf $work ~user/offered ~user/offered.ckpt ~user/.config/holon ~user/.local/share/holon
 }
 
 "$part"

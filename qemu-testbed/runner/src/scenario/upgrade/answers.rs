@@ -105,7 +105,7 @@ fn run_parts(cluster: &mut Cluster, output: &mut String) -> Result<()> {
     let left = part(cluster, OUTSIDER, "outsider");
     cut_off(cluster, false).and(left)?;
     part(cluster, 1, "offer")?;
-    outsider::authorize(cluster, (OUTSIDER, "root"), 1, "lab", "--lend")?;
+    outsider::authorize(cluster, (OUTSIDER, "root"), 1, "lab", "--lend --name lab")?;
     let unit = "--collect -u lend -p KillMode=mixed -p TimeoutStopSec=3min";
     let lend = "clusterctl lend --to user@lab --any-software --cpus 1 --disk 128M --store 50M";
     cluster.sh(OUTSIDER, &format!("systemd-run {unit} {lend}"))?;
