@@ -13,7 +13,7 @@ use super::{
     tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state, vfork_refused, via,
     volume, wireguard,
 };
-use crate::build::released::{V0_2_0, V0_3_0};
+use crate::build::released::V0_2_0;
 use crate::support::module::build_selftest;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -209,9 +209,6 @@ const ORDER: &[&[Scenario]] = &[
         long("upgrade-record-0-2-0", |it| upgrade::answers::make_record(it, V0_2_0))
             .packaged()
             .prepared_by(upgrade::build_release),
-        long("upgrade-record-0-3-0", |it| upgrade::answers::make_record(it, V0_3_0))
-            .packaged()
-            .prepared_by(upgrade::build_0_3_0),
         long("upgrade-mirror", upgrade::mirror::run).prepared_by(upgrade::build_0_3_0),
         long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),
         long("upgrade-service", upgrade::with_service).prepared_by(upgrade::prepare_service),

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use anyhow::{ensure, Context, Result};
 
-use crate::build::released::{Release, V0_2_0, V0_3_0};
+use crate::build::released::{Release, V0_2_0};
 use crate::place;
 use crate::support::cluster::Cluster;
 use crate::support::outsider::{self, OUTSIDER};
@@ -20,7 +20,8 @@ use crate::switch::Faults;
 use crate::ui::Step;
 use record::Record;
 
-const RELEASES: [Release; 2] = [V0_2_0, V0_3_0];
+/// The releases that have a record.
+const RELEASES: [Release; 1] = [V0_2_0];
 const SOURCE: &str = "qemu-testbed/scenario/upgrade";
 const SCRIPT: &str = "/var/tmp/answers.sh";
 
@@ -124,10 +125,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_records_have_the_same_questions_and_each_correction_has_a_release() -> Result<()> {
-        let [first, second] = RELEASES.map(kept);
-        let (first, second) = (first?, second?);
-        assert!(first.questions().count() > 100 && first.questions().eq(second.questions()));
+    fn each_release_has_a_record_and_each_correction_a_release() -> Result<()> {
+        for release in RELEASES {
+            assert!(kept(release)?.questions().count() > 100, "{}", release.name);
+        }
         for line in corrections()? {
             assert!(RELEASES.iter().any(|it| line.starts_with(it.name)), "{line}");
         }

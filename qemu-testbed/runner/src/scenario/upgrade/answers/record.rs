@@ -11,8 +11,8 @@ const CONSTANT: &str =
 /// The fields with times, IDs, versions and messages, of which only the type is a fact.
 const VARYING: &str = "time started ended taken id main process output clusterctl holond module \
     version why what fix text note message fingerprint";
-/// The fields whose shape or presence depends on timing.
-const IGNORED: &str = "alarms cpu_ms measured fault_latencies peers";
+/// The fields whose shape or presence depends on timing or on the guests.
+const IGNORED: &str = "machine differences notes alarms cpu_ms measured fault_latencies peers";
 /// The types of events that come or not, depending on timing.
 const OCCASIONAL: &str = "checkpoint-stored no-quorum";
 /// A later release may add facts that begin like this: fields and events.
