@@ -1,9 +1,9 @@
 //! `run`: starts a job, and forwards its input, output and signals until it ends.
 //!
 //! If all three standard streams are terminals, the job gets a pseudo-terminal on its home node and
-//! the local terminal is in raw mode while the job is in the foreground, so that keys act on the job.
-//! Otherwise a job on this node inherits the streams, and a job on another node gets pipes that the
-//! daemons relay.
+//! the local terminal is in raw mode while the job is in the foreground, so that keys act on the
+//! job. Otherwise a job on this node inherits the streams, and a job on another node gets pipes
+//! that the daemons relay.
 //!
 //! A job survives the loss of its connection. The client reattaches after a daemon restart, and
 //! waits for a job that is restarted after its home has failed.

@@ -24,7 +24,7 @@ pub(crate) fn block() -> SigSet {
     set
 }
 
-/// Blocks the signals that `run` passes on, which are all but those that concern this process alone.
+/// Blocks the signals that `run` passes on, which are all but those about itself.
 pub(crate) fn block_for_command() -> SigSet {
     use Signal::*;
     let mut set = SigSet::all();

@@ -243,7 +243,7 @@ pub(crate) fn send_signal(pid: i32, signal: i32) -> nix::Result<()> {
     Errno::result(unsafe { libc::kill(pid, signal) }).map(drop)
 }
 
-/// The PID and wait status of a child that has changed its state, with flags that include `WNOHANG`.
+/// The PID and wait status of a child that has changed its state. `flags` must include `WNOHANG`.
 /// `waitpid` of nix loses a child that a real-time signal has killed.
 pub(crate) fn wait_any(flags: i32) -> Option<(i32, i32)> {
     let mut status = 0;

@@ -3,7 +3,7 @@
 //! The kernel discards `SIGTSTP`, `SIGTTIN` and `SIGTTOU` for an orphaned process group, and the
 //! group of a session leader whose parent is the init is always orphaned. A command whose client is
 //! under job control therefore leads only a group. The init takes the place of the shell: it leads
-//! the session, has the command's terminal as its controlling one, and chooses the foreground group.
+//! the session, has the command's terminal, and chooses the foreground group.
 
 use crate::host::{sys, tty};
 use holon_api::inherit::JobControl;

@@ -42,7 +42,7 @@ const DAEMON: &[(&str, &str)] = &[
     (
         "drain/",
         "operation evacuate procedure force results run loans homes plan cpus attempts observer \
-         quorum",
+         quorum overtime",
     ),
     ("cpu/", "check leave hide need code requests lanes"),
     ("lending/", "lender borrower"),
