@@ -19,6 +19,7 @@ from stage import AS_USER, eventually, sh
 ABOUT = "/usr/lib/holon-testbed/about"
 Report = dict[str, str]
 FILES = "<deck 5<deck"
+CALLER = "prlimit --nofile=500 nice nohup"
 
 # A value for each option of `run`. Those that share an entry are tried together.
 OPTIONS = [
@@ -115,11 +116,11 @@ def by_starter() -> None:
 
 def by_option() -> None:
     probe = f"{ABOUT} around 1"
-    plain = parse(user(f"nice nohup {probe} {FILES}")[0])
+    plain = parse(user(f"{CALLER} {probe} {FILES}")[0])
     for options in OPTIONS:
-        line = f"nice nohup clusterctl run {options} -- {probe} {FILES}"
+        line = f"{CALLER} clusterctl run {options} -- {probe} {FILES}"
         if "--uid" in options:
-            reference = sh(f"cd {DIR}; nice nohup {AS_USER} {probe} {FILES}")
+            reference = sh(f"cd {DIR}; {CALLER} {AS_USER} {probe} {FILES}")
             compare(parse(reference), parse(sh(f"cd {DIR}; {line}")), options)
             continue
         output = user(line)[0]
