@@ -5,7 +5,7 @@ mod encryption;
 
 use anyhow::{ensure, Result};
 
-use crate::support::cluster::{as_account, eventually, Cluster, SOON};
+use crate::support::cluster::{as_account, eventually, refused, Cluster, SOON};
 use crate::support::counting;
 use crate::support::scenario::{long, quick, Scenario};
 
@@ -41,15 +41,6 @@ for child in own:
     os.kill(child, signal.SIGKILL)
 print(len(own))
 ";
-
-/// The line must fail, and say why.
-fn refused(cluster: &Cluster, node: usize, line: &str, why: &str) -> Result<()> {
-    let output = cluster.capture(node, line)?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(!output.status.success(), "`{line}` was not refused");
-    ensure!(said.contains(why), "`{line}` was refused otherwise: {said}");
-    Ok(())
-}
 
 /// Who may call, and that a job has no more rights than its caller.
 fn callers(cluster: &mut Cluster) -> Result<()> {

@@ -5,17 +5,14 @@ pub(super) mod answers;
 pub(super) mod mirror;
 pub(super) mod results;
 
-use std::path::PathBuf;
-
 use anyhow::{ensure, Context, Result};
 
 use crate::build;
-use crate::image::template;
 use crate::instance::ready;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counting;
 use crate::support::postgres::database::{self, Database, Fault};
-use crate::support::released::{has_log, install_old, is_healthy, NO_STATE, UNLOAD};
+use crate::support::released::{has_log, install_new, install_old, is_healthy, take_out, NO_STATE};
 use crate::support::samples;
 use crate::support::writers::{counted, home_of, Writers};
 use crate::ui::Step;
@@ -180,11 +177,6 @@ fn cut_home_off(db: &mut Database<'_>) -> Result<()> {
     db.isolate(home, false)
 }
 
-fn take_out(cluster: &Cluster, node: usize) -> Result<()> {
-    cluster.sh(node, "clusterctl drain $(hostname) --timeout 6m")?;
-    cluster.sh(node, UNLOAD).map(drop)
-}
-
 /// Upgrades a node while `jobs` run, and returns the last job number.
 fn upgrade(cluster: &mut Cluster, node: usize, jobs: &[u32], last: u32) -> Result<u32> {
     let step = Step::start(format!("upgrade node{node}"));
@@ -208,12 +200,6 @@ fn survives_power_cut(cluster: &mut Cluster, job: u32) -> Result<()> {
     cluster.sh(other, &format!("clusterctl job kill {job}"))?;
     cluster.start(home)?;
     is_healthy(cluster)
-}
-
-fn install_new(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
-    template::install(&cluster.instance().ssh(node)?, packages)?;
-    ready::start_daemons(cluster.instance())?;
-    cluster.sh(node, "sync; clusterctl uncordon $(hostname)").map(drop)
 }
 
 /// Moves a home and a process in each direction, while only node1 has the new release.

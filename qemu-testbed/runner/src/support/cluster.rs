@@ -391,6 +391,15 @@ impl Cluster {
     }
 }
 
+/// The line must fail, and say why.
+pub(crate) fn refused(cluster: &Cluster, node: usize, line: &str, why: &str) -> Result<()> {
+    let output = cluster.capture(node, line)?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(!output.status.success(), "`{line}` was not refused");
+    ensure!(said.contains(why), "`{line}` was refused otherwise: {said}");
+    Ok(())
+}
+
 /// Wraps a command so that it runs in a login shell of the ordinary user, in `/home/user`.
 pub(crate) fn as_user(line: &str) -> String {
     as_account("user", line)

@@ -2,6 +2,7 @@
 //!
 //! `cluster` is the interface to the guests. Nothing here depends on `crate::scenario`.
 
+pub(crate) mod answers;
 pub(crate) mod away;
 pub(crate) mod balancer;
 pub(crate) mod builds;

@@ -1,5 +1,7 @@
 //! Puts the previous release on the guests, for the scenarios that upgrade from it.
 
+use std::path::PathBuf;
+
 use anyhow::{ensure, Result};
 
 use super::cluster::{eventually, Cluster, SOON};
@@ -67,4 +69,17 @@ pub(crate) fn is_healthy(cluster: &Cluster) -> Result<()> {
         })
         .or_else(|_| cluster.sh(node, "clusterctl status").map(drop))
     })
+}
+
+/// Drains a node, and unloads Holon there.
+pub(crate) fn take_out(cluster: &Cluster, node: usize) -> Result<()> {
+    cluster.sh(node, "clusterctl drain $(hostname) --timeout 6m")?;
+    cluster.sh(node, UNLOAD).map(drop)
+}
+
+/// Installs this release's packages on a node that was taken out, and lets work in again.
+pub(crate) fn install_new(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
+    template::install(&cluster.instance().ssh(node)?, packages)?;
+    ready::start_daemons(cluster.instance())?;
+    cluster.sh(node, "sync; clusterctl uncordon $(hostname)").map(drop)
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{ensure, Context, Result};
 
-use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::cluster::{as_user, eventually, refused, Cluster, SOON};
 use crate::support::packages;
 
 const DIR: &str = "/home/user/confined";
@@ -122,12 +122,7 @@ fn callers(cluster: &Cluster, job: u32) -> Result<()> {
         ("./free python3 -S sandbox.py", "a Landlock sandbox"),
     ] {
         for words in ["run -- ./plain secret", &exec, "service apply confined -- sleep 1000"] {
-            super::refused(
-                cluster,
-                1,
-                &in_directory(&format!("{prefix} clusterctl {words}")),
-                why,
-            )?;
+            refused(cluster, 1, &in_directory(&format!("{prefix} clusterctl {words}")), why)?;
         }
         user(cluster, &format!("{prefix} clusterctl job list"))?;
     }
@@ -150,7 +145,7 @@ fn moves(cluster: &Cluster, portable: u32) -> Result<()> {
         (format!("job move {portable} --to node2 --dry-run"), lacks),
         (format!("job move {portable} --to node2"), lacks),
     ] {
-        super::refused(cluster, 1, &in_directory(&format!("clusterctl {words}")), why)?;
+        refused(cluster, 1, &in_directory(&format!("clusterctl {words}")), why)?;
     }
     let plan = cluster.sh(1, "clusterctl drain node1 --carry --allow-wait --dry-run 2>&1; true")?;
     ensure!(plan.contains(confined) && plan.contains(lacks), "the plan is:\n{plan}");

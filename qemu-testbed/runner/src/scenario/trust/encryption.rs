@@ -2,7 +2,7 @@
 
 use anyhow::{ensure, Result};
 
-use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::cluster::{as_user, eventually, refused, Cluster, SOON};
 use crate::support::writers::home_of;
 
 const TOP: &str = "/srv/fscrypt";
@@ -56,7 +56,7 @@ fn stays(cluster: &Cluster, job: u32) -> Result<()> {
         format!("job move {job} --to node2"),
         format!("checkpoint {job} --to /home/user/fscrypt.ckpt --stop"),
     ] {
-        super::refused(cluster, 1, &as_user(&format!("clusterctl {words}")), WHY)?;
+        refused(cluster, 1, &as_user(&format!("clusterctl {words}")), WHY)?;
     }
     cluster.sees_on(1, &cluster.find(1, job, "sleep")?, 1)?;
     end(cluster, job)

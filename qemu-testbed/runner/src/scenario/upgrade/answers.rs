@@ -1,9 +1,7 @@
 //! Compares what this release answers with what earlier ones have answered in the same situations.
 //!
-//! `answers.sh` asks the questions, and [`record`] turns its output into facts. The records of the
+//! `answers.sh` asks the questions, and [`Record`] turns its output into facts. The records of the
 //! releases are kept with their samples, so the comparison needs no build of them.
-
-mod record;
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,13 +10,13 @@ use anyhow::{ensure, Context, Result};
 
 use crate::build::released::{Release, V0_2_0};
 use crate::place;
+use crate::support::answers::{self, Record};
 use crate::support::cluster::Cluster;
 use crate::support::outsider::{self, OUTSIDER};
 use crate::support::released::{self, has_log, NO_STATE};
 use crate::support::{network, packages};
 use crate::switch::Faults;
 use crate::ui::Step;
-use record::Record;
 
 /// The releases that have a record.
 const RELEASES: [Release; 1] = [V0_2_0];
@@ -35,7 +33,7 @@ fn kept(release: Release) -> Result<Record> {
 }
 
 fn corrections() -> Result<Vec<String>> {
-    record::corrections(&fs::read_to_string(place::repo().join(SOURCE).join("corrections.txt"))?)
+    answers::corrections(&fs::read_to_string(place::repo().join(SOURCE).join("corrections.txt"))?)
 }
 
 /// Only new fields and events may differ from each release, and the listed corrections.

@@ -2,11 +2,10 @@
 
 use anyhow::{ensure, Result};
 
-use super::{install_new, take_out};
 use crate::build::{self, released::V0_3_0};
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::packages;
-use crate::support::released::{self, has_log, is_healthy, NO_STATE};
+use crate::support::released::{self, has_log, install_new, is_healthy, take_out, NO_STATE};
 
 const IMAGES: &str = "/var/lib/holon-volumes";
 const WRITER: &str = "while date | tee -a /vol/ext4/ledger >>/vol/xfs/ledger; do sleep 1; done";

@@ -22,7 +22,7 @@ type Facts = BTreeSet<String>;
 
 /// The facts of each question.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Record(BTreeMap<String, Facts>);
+pub(crate) struct Record(BTreeMap<String, Facts>);
 
 fn lists(list: &str, word: &str) -> bool {
     list.split(' ').any(|it| it == word)
@@ -30,7 +30,7 @@ fn lists(list: &str, word: &str) -> bool {
 
 impl Record {
     /// Each answer is between the lines `@@ KIND QUESTION` and `@@ STATUS`.
-    pub(super) fn of_output(output: &str) -> Result<Self> {
+    pub(crate) fn of_output(output: &str) -> Result<Self> {
         let (mut record, mut earlier) = (Self::default(), Vec::new());
         let output = format!("\n{output}");
         let mut pieces = output.split("\n@@ ").skip(1);
@@ -60,7 +60,7 @@ impl Record {
         Ok(record)
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let paragraph = |(question, facts): (&String, &Facts)| {
             facts.iter().fold(format!("{question}\n"), |text, fact| format!("{text}\t{fact}\n"))
         };
@@ -68,7 +68,7 @@ impl Record {
     }
 
     /// Reads what [`Self::text`] has written.
-    pub(super) fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         let (mut record, mut question) = (Self::default(), "");
         for line in text.lines() {
             match line.strip_prefix('\t') {
@@ -80,12 +80,12 @@ impl Record {
     }
 
     #[cfg(test)]
-    pub(super) fn questions(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn questions(&self) -> impl Iterator<Item = &String> {
         self.0.keys()
     }
 
     /// What a script would find changed in a `later` record.
-    pub(super) fn differences(&self, later: &Self) -> Vec<String> {
+    pub(crate) fn differences(&self, later: &Self) -> Vec<String> {
         let (none, mut found) = (Facts::new(), Vec::new());
         for question in self.0.keys().chain(later.0.keys()).collect::<BTreeSet<_>>() {
             let [old, new] = [self, later].map(|it| it.0.get(question).unwrap_or(&none));
@@ -133,7 +133,7 @@ fn event(event: &Value) -> Option<String> {
 }
 
 /// The differences in paragraphs that each begin with a comment.
-pub(super) fn corrections(text: &str) -> Result<Vec<String>> {
+pub(crate) fn corrections(text: &str) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for paragraph in text.split("\n\n") {
         ensure!(paragraph.starts_with("# "), "no wrong result is named for:\n{paragraph}");
