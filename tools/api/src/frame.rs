@@ -207,10 +207,10 @@ mod tests {
     fn a_frame_brings_few_descriptors_however_it_is_cut() {
         let (a, b) = pair();
         let own = a.socket().as_raw_fd();
-        for byte in 0..HEADER_LEN {
-            let rights = [ControlMessage::ScmRights(&[own, own, own, own])];
-            let byte = [u8::try_from(byte).expect("small")];
-            let parts = [IoSlice::new(&byte)];
+        let over_half = [own; sys::FDS_MAX / 2 + 1];
+        for half in [0; HEADER_LEN].chunks(HEADER_LEN / 2) {
+            let rights = [ControlMessage::ScmRights(&over_half)];
+            let parts = [IoSlice::new(half)];
             sendmsg::<UnixAddr>(own, &parts, &rights, MsgFlags::MSG_NOSIGNAL, None).expect("sent");
         }
         let error = b.receive::<String>().expect_err("refused");

@@ -56,7 +56,9 @@ fn play(script: &str) -> String {
     let output = shell.env("PATH", format!("{}:/usr/bin:/bin", bin.display())).output();
     let output = output.expect("started");
     assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    // What a job would inherit depends on how the tests were started.
+    let printed = String::from_utf8_lossy(&output.stdout);
+    printed.split_inclusive('\n').filter(|line| !line.contains("does not inherit")).collect()
 }
 
 fn answer(client: &Connection) {
