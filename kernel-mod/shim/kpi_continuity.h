@@ -9,7 +9,13 @@
 /* --- fs/traps.c --- */
 
 /* See TRAP_* in uapi/src/continuity.rs. */
-enum kpi_trap_kind { KPI_TRAP_STUB, KPI_TRAP_ABOVE_STUB, KPI_TRAP_WRITABLE, KPI_TRAP_UNLISTED };
+enum kpi_trap_kind {
+	KPI_TRAP_STUB,
+	KPI_TRAP_ABOVE_STUB,
+	KPI_TRAP_WRITABLE,
+	KPI_TRAP_UNLISTED,
+	KPI_TRAP_ABSENT,
+};
 
 #define KPI_TRAP_PATH_LEN 256
 

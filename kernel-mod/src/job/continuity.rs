@@ -9,6 +9,8 @@ use kapi::fs::{aliases::Aliases, traps::Traps};
 #[derive(Default)]
 pub(crate) struct Continuity {
     pub(crate) stubs: Option<Arc<Stubs>>,
+    /// The entries that stand for files which a portable job was not given.
+    pub(crate) absent: Option<Arc<Traps>>,
     pub(crate) aliases: Option<Arc<Aliases>>,
 }
 

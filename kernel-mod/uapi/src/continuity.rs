@@ -32,6 +32,9 @@ pub const TRAP_ABOVE_STUB: u32 = 1;
 pub const TRAP_WRITABLE: u32 = 2;
 /// A read-only directory whose entries are unknown: opening it, and any missing name, is trapped.
 pub const TRAP_UNLISTED: u32 = 3;
+/// An entry of a tmpfs that is absent for the job: every lookup fails with `ENOENT`, and sets the
+/// access times of the entry and of the file system's root. The job's processes may still leave.
+pub const TRAP_ABSENT: u32 = 4;
 
 /// Chooses whether the trapped calls of a job wait, or fail with `EREMOTE` as they do at first.
 /// Fails with `ENOENT` if the job has no traps.

@@ -56,7 +56,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (13, 0x9e5d_edbf_655c_5449),
+            (13, 0x40b0_4555_104a_aba0),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

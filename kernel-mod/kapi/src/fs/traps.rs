@@ -21,6 +21,8 @@ pub enum Kind {
     Writable = raw::KPI_TRAP_WRITABLE,
     /// Those, opening the directory, and lookups of names that it does not have.
     Unlisted = raw::KPI_TRAP_UNLISTED,
+    /// All. They fail with `ENOENT` and set its access time, without a call of the hook.
+    Absent = raw::KPI_TRAP_ABSENT,
 }
 
 /// The traps for the tasks of one PID namespace. A worker removes them after this is dropped.

@@ -12,6 +12,7 @@
 #include <linux/dcache.h>
 #include <linux/file.h>
 #include <linux/llist.h>
+#include <linux/magic.h>
 #include <linux/mman.h>
 #include <linux/namei.h>
 #include <linux/pid_namespace.h>
@@ -54,6 +55,7 @@ static const unsigned int trap_flags[] = {
 	[KPI_TRAP_ABOVE_STUB] = DCACHE_OP_REVALIDATE,
 	[KPI_TRAP_WRITABLE] = DCACHE_OP_HASH,
 	[KPI_TRAP_UNLISTED] = DCACHE_OP_REVALIDATE | DCACHE_OP_HASH,
+	[KPI_TRAP_ABSENT] = DCACHE_OP_REVALIDATE,
 };
 
 /* Serializes additions. */
@@ -137,6 +139,9 @@ static const struct dentry_trap *trap_for_caller(const struct dentry *dentry)
 {
 	const struct dentry_trap *trap = container_of_const(dentry->d_op, struct dentry_trap, ops);
 
+	/* The threads of holonfs look up names for the job's processes on other nodes. */
+	if (trap->kind == KPI_TRAP_ABSENT && (current->flags & PF_KTHREAD))
+		return trap;
 	return task_pid_nr_ns(current, trap->ns) ? trap : NULL;
 }
 
@@ -158,6 +163,19 @@ static bool trap_catches(enum kpi_trap_kind kind, unsigned int flags)
 	return true;
 }
 
+/* The daemon polls the root, so that comes last. Both inodes are pinned, and on a tmpfs. */
+static int trap_note_absent(struct dentry *dentry)
+{
+	struct inode *root = d_inode(dentry->d_sb->s_root);
+	struct timespec64 now;
+
+	ktime_get_real_ts64(&now);
+	inode_set_atime_to_ts(d_inode(dentry), now);
+	smp_wmb();
+	inode_set_atime_to_ts(root, now);
+	return -ENOENT;
+}
+
 static int trap_revalidate(struct inode *dir, const struct qstr *name, struct dentry *dentry,
 			   unsigned int flags)
 {
@@ -167,6 +185,8 @@ static int trap_revalidate(struct inode *dir, const struct qstr *name, struct de
 		return 1;
 	if (flags & LOOKUP_RCU)
 		return -ECHILD;
+	if (trap->kind == KPI_TRAP_ABSENT)
+		return trap_note_absent(dentry);
 	return trap_watch_call(trap, NULL) ?: -EREMOTE;
 }
 
@@ -247,6 +267,8 @@ int kpi_traps_add(struct kpi_traps *set, int fd, enum kpi_trap_kind kind, const 
 	if (!file)
 		return -EBADF;
 	dentry = file->f_path.dentry;
+	if (kind == KPI_TRAP_ABSENT && dentry->d_sb->s_magic != TMPFS_MAGIC)
+		return -EOPNOTSUPP;
 	guard(mutex)(&traps_mutex);
 	/* The previous run of the job may have used the same copy. */
 	if (trap_is_set(dentry))

@@ -76,6 +76,18 @@ fn get_or_create(job: JobId) -> Result<Arc<Stubs>> {
     Ok(job.continuity.stubs.insert(shared(stubs)?).clone())
 }
 
+/// These traps also apply through holonfs, so the job's processes may leave.
+#[inline(never)]
+fn absent(job: JobId) -> Result<Arc<Traps>> {
+    let mut tables = job::lock()?;
+    let job = tables.jobs.get_mut(job)?;
+    if let Some(traps) = &job.continuity.absent {
+        return Ok(traps.clone());
+    }
+    let traps = shared(Traps::new(&job.ns)?)?;
+    Ok(job.continuity.absent.insert(traps).clone())
+}
+
 /// [`uapi::TRAP_ADD`].
 pub(crate) fn add(_file: &OpenFile, arg: u64) -> Result<u64> {
     let add: uapi::TrapAdd = read_arg(arg)?;
@@ -84,6 +96,9 @@ pub(crate) fn add(_file: &OpenFile, arg: u64) -> Result<u64> {
         uapi::TRAP_ABOVE_STUB => Kind::AboveStub,
         uapi::TRAP_WRITABLE => Kind::Writable,
         uapi::TRAP_UNLISTED => Kind::Unlisted,
+        uapi::TRAP_ABSENT => {
+            return absent(JobId(add.job))?.add(add.fd, Kind::Absent, &add.path).map(|()| 0)
+        }
         _ => return Err(Errno::EINVAL),
     };
     get_or_create(JobId(add.job))?.traps.add(add.fd, kind, &add.path).map(|()| 0)
