@@ -80,6 +80,12 @@ pub fn may_be_copied(uid: u32, mode: u32) -> bool {
     uid == 0 && mode & 0o026 == 0o004
 }
 
+/// Whether the file at this path belongs to a package, and so is replaced but never edited. The
+/// daemon gives such files further names, which do not make them mutable.
+pub fn is_packaged(path: &[u8]) -> bool {
+    path.starts_with(b"/usr/") && !path.starts_with(b"/usr/local/")
+}
+
 /// Working directory and umask.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Fs {

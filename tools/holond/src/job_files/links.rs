@@ -2,7 +2,7 @@
 
 use super::blocked::{Blocked, Cause};
 use crate::host::text;
-use ckpt::object::fs::{may_be_copied, DELETED_SUFFIX};
+use ckpt::object::fs::{is_packaged, may_be_copied, DELETED_SUFFIX};
 use nix::sys::statfs::{fstatfs, TMPFS_MAGIC};
 use std::collections::HashSet;
 use std::ffi::OsStr;
@@ -44,10 +44,11 @@ pub(super) fn is_deleted(path: &Path) -> bool {
 /// Whether the file has been deleted, and the module expects a copy of it. Other deleted files are
 /// either shared memory, which is in the image, or prevent the move.
 pub(crate) fn is_replaced(path: &Path, file: &File) -> bool {
-    let is_packaged =
-        |it: Metadata| it.is_file() && it.nlink() == 0 && may_be_copied(it.uid(), it.mode());
+    let is_final = |it: &Metadata| it.nlink() == 0 || is_packaged(path.as_os_str().as_bytes());
+    let has_copy =
+        |it: Metadata| it.is_file() && is_final(&it) && may_be_copied(it.uid(), it.mode());
     is_deleted(path)
-        && file.metadata().is_ok_and(is_packaged)
+        && file.metadata().is_ok_and(has_copy)
         && fstatfs(file).is_ok_and(|it| it.filesystem_type() != TMPFS_MAGIC)
 }
 

@@ -7,7 +7,7 @@
 
 use ckpt::object::{
     fd::FileKind,
-    fs::{copy_path, may_be_copied, returned_copy_path, Inode, COPIES_DIR},
+    fs::{copy_path, is_packaged, may_be_copied, returned_copy_path, Inode, COPIES_DIR},
 };
 use kapi::{
     fd::file_ref::{FileRef, KIND_REGULAR},
@@ -31,7 +31,10 @@ pub(crate) fn is_copied(tree: &ProcessTree, file: &FileRef) -> bool {
         && !path::is_on_nfs(&info);
     let is_deleted = info.kind == KIND_REGULAR && info.unlinked != 0 && is_on_disk;
     // A file that has another name can still change.
-    let is_final = || info.nlink == 0 && file.writers() == 0;
+    let is_final = || {
+        (info.nlink == 0 || file.path().is_ok_and(|it| is_packaged(&it)))
+            && file.writers() == 0
+    };
     tree.is_relocation && is_deleted && is_final() && may_be_copied(file.describe().uid, info.mode)
 }
 
