@@ -37,6 +37,8 @@ pub(crate) struct Job {
     pub(crate) balance: bool,
     pub(crate) is_portable: bool,
     pub(crate) is_tandem: bool,
+    /// See [`holon_uapi::proc::JOB_REJOINING`].
+    pub(crate) is_rejoining: bool,
     /// Another node has its disk, so its files here are placeholders.
     pub(crate) is_displaced: bool,
     pub(crate) continuity: Continuity,

@@ -123,7 +123,8 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         0 => uapi::JOB_PLACE | uapi::JOB_BALANCE,
         together => together,
     };
-    if add.job == 0 || add.flags & !(known | uapi::JOB_ARRIVING | uapi::JOB_PORTABLE) != 0 {
+    let known = known | uapi::JOB_ARRIVING | uapi::JOB_PORTABLE | uapi::JOB_REJOINING;
+    if add.job == 0 || add.flags & !known != 0 {
         return Err(Errno::EINVAL);
     }
     let groups = UserSlice::new(add.groups, add.groups_count as usize * size_of::<u32>())
@@ -152,6 +153,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         balance,
         is_portable: add.flags & uapi::JOB_PORTABLE != 0,
         is_tandem,
+        is_rejoining: add.flags & uapi::JOB_REJOINING != 0,
         is_displaced: add.flags & uapi::JOB_DISPLACED != 0,
         continuity: Default::default(),
         cpu: Default::default(),
@@ -249,7 +251,10 @@ fn helper_set(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 fn cause_of(number: u32, user: u32, target: Option<netproto::Slot>) -> Result<Cause> {
+    let (number, is_in_group) =
+        (number & !uapi::CAUSE_IN_GROUP, number & uapi::CAUSE_IN_GROUP != 0);
     match number {
+        uapi::CAUSE_ASKED | uapi::CAUSE_BALANCING if is_in_group => Err(Errno::EINVAL),
         uapi::CAUSE_ASKED => Ok(Cause::Requested { by: user, target }),
         uapi::CAUSE_BALANCING => Ok(Cause::Balancing { owner: user, target }),
         uapi::CAUSE_RELOCATION
@@ -258,6 +263,7 @@ fn cause_of(number: u32, user: u32, target: Option<netproto::Slot>) -> Result<Ca
             by: user,
             copies_state: number != uapi::CAUSE_PLAIN_RELOCATION,
             resets_connections: number == uapi::CAUSE_RESETTING_RELOCATION,
+            is_in_group,
         }),
         _ => Err(Errno::EINVAL),
     }

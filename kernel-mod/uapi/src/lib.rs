@@ -56,7 +56,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (13, 0x40b0_4555_104a_aba0),
+            (13, 0xa56c_b684_2fdd_ad9e),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -109,6 +109,8 @@ pub const JOB_DISPLACED: u32 = 32;
 /// Packets from the job's address, if it has one, wait for [`crate::save::RELEASE`]. Its processes
 /// leave only by a relocation.
 pub const JOB_TANDEM: u32 = 64;
+/// With `JOB_ARRIVING`: the job rejoins others that are stopped here, so a cordon lets it in.
+pub const JOB_REJOINING: u32 = 128;
 
 /// `JOB_DEL` and `ADDRESS_CLAIM`.
 #[repr(C)]
@@ -258,6 +260,9 @@ pub const CAUSE_RELOCATION: u32 = 2;
 pub const CAUSE_PLAIN_RELOCATION: u32 = 3;
 /// Like [`CAUSE_RELOCATION`], and the connections that leave the job are reset.
 pub const CAUSE_RESETTING_RELOCATION: u32 = 4;
+/// Added to the cause of a relocation if other jobs move to the same copies of the files. Their
+/// locks and mappings are then no blockers, and the caller has to look for those of outsiders.
+pub const CAUSE_IN_GROUP: u32 = 0x100;
 
 /// `EXPLAIN`.
 #[repr(C)]

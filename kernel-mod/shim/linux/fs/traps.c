@@ -16,6 +16,7 @@
 #include <linux/mman.h>
 #include <linux/namei.h>
 #include <linux/pid_namespace.h>
+#include <linux/rculist.h>
 #include <linux/slab.h>
 #include <linux/workqueue.h>
 
@@ -32,14 +33,23 @@ struct kpi_traps {
 struct dentry_trap {
 	struct dentry_operations ops;
 	const struct dentry_operations *original;
-	struct list_head link;
-	struct pid_namespace *ns;
+	/* Of struct trap_user. Changes under the dentry's lock, and never grows once it is empty. */
+	struct list_head users;
 	struct path path;
 	enum kpi_trap_kind kind;
 	char shown[KPI_TRAP_PATH_LEN];
 	/* The hash_len of each entry that is not a stub. Lookups that pass through cost nothing. */
 	u32 present_count;
 	u64 present[];
+};
+
+/* A job to which a trap applies. Jobs that work in one copy of a directory share its traps. */
+struct trap_user {
+	struct list_head in_set;
+	struct list_head in_trap;
+	struct pid_namespace *ns;
+	/* Cleared when the job leaves a trap that others still use. */
+	struct dentry_trap *trap;
 };
 
 /* A system call that is expected to fail because of a trap. */
@@ -138,11 +148,16 @@ static int trap_watch_call(const struct dentry_trap *trap, const struct qstr *en
 static const struct dentry_trap *trap_for_caller(const struct dentry *dentry)
 {
 	const struct dentry_trap *trap = container_of_const(dentry->d_op, struct dentry_trap, ops);
+	const struct trap_user *user;
 
 	/* The threads of holonfs look up names for the job's processes on other nodes. */
 	if (trap->kind == KPI_TRAP_ABSENT && (current->flags & PF_KTHREAD))
 		return trap;
-	return task_pid_nr_ns(current, trap->ns) ? trap : NULL;
+	guard(rcu)();
+	list_for_each_entry_rcu(user, &trap->users, in_trap)
+		if (task_pid_nr_ns(current, user->ns))
+			return trap;
+	return NULL;
 }
 
 static bool trap_is_renaming(void)
@@ -203,11 +218,36 @@ static int trap_hash(const struct dentry *dir, struct qstr *name)
 	return trap_watch_call(trap, name);
 }
 
+/* The caller has the dentry's lock. */
+static struct dentry_trap *trap_of(const struct dentry *dentry)
+{
+	const struct dentry_operations *ops = dentry->d_op;
+
+	if (!ops || (ops->d_revalidate != trap_revalidate && ops->d_hash != trap_hash))
+		return NULL;
+	return container_of((struct dentry_operations *)ops, struct dentry_trap, ops);
+}
+
 static bool trap_is_set(struct dentry *dentry)
 {
 	guard(spinlock)(&dentry->d_lock);
-	return dentry->d_op &&
-	       (dentry->d_op->d_revalidate == trap_revalidate || dentry->d_op->d_hash == trap_hash);
+	return trap_of(dentry);
+}
+
+/* Adds a job to the trap that others have set in a copy. */
+static bool trap_join(struct dentry *dentry, enum kpi_trap_kind kind, struct trap_user *user)
+{
+	struct dentry_trap *trap;
+
+	if (kind != KPI_TRAP_STUB && kind != KPI_TRAP_ABOVE_STUB)
+		return false;
+	guard(spinlock)(&dentry->d_lock);
+	trap = trap_of(dentry);
+	if (!trap || trap->kind != kind || list_empty(&trap->users))
+		return false;
+	user->trap = trap;
+	list_add_rcu(&user->in_trap, &trap->users);
+	return true;
 }
 
 /* Returns the number of entries. The directory is on a tmpfs, so the dcache has all of them. */
@@ -260,16 +300,24 @@ struct kpi_traps *kpi_traps_new(struct pid_namespace *ns)
 int kpi_traps_add(struct kpi_traps *set, int fd, enum kpi_trap_kind kind, const u8 *path)
 {
 	struct file *file __free(fput) = fget_raw(fd);
+	struct trap_user *user __free(kfree) = kzalloc(sizeof(*user), GFP_KERNEL);
 	struct dentry_trap *trap;
 	struct dentry *dentry;
 	u32 count = 0;
 
 	if (!file)
 		return -EBADF;
+	if (!user)
+		return -ENOMEM;
+	user->ns = set->ns;
 	dentry = file->f_path.dentry;
 	if (kind == KPI_TRAP_ABSENT && dentry->d_sb->s_magic != TMPFS_MAGIC)
 		return -EOPNOTSUPP;
 	guard(mutex)(&traps_mutex);
+	if (trap_join(dentry, kind, user)) {
+		list_add(&no_free_ptr(user)->in_set, &set->all);
+		return 0;
+	}
 	/* The previous run of the job may have used the same copy. */
 	if (trap_is_set(dentry))
 		kpi_traps_flush();
@@ -284,42 +332,57 @@ int kpi_traps_add(struct kpi_traps *set, int fd, enum kpi_trap_kind kind, const 
 		return -ENOMEM;
 	if (count)
 		trap->present_count = min(count, trap_list_present(dentry, trap->present, count));
-	trap->ns = set->ns;
 	trap->kind = kind;
 	memcpy(trap->shown, path, sizeof(trap->shown) - 1);
 	trap->path = file->f_path;
 	path_get(&trap->path);
-	list_add(&trap->link, &set->all);
+	user->trap = trap;
+	INIT_LIST_HEAD(&trap->users);
+	list_add(&user->in_trap, &trap->users);
+	list_add(&no_free_ptr(user)->in_set, &set->all);
 	trap_arm(trap);
 	return 0;
 }
 
-static void trap_clear_flags(struct dentry_trap *trap)
+/* The last user removes the trap. */
+static void trap_leave(struct trap_user *user)
 {
+	struct dentry_trap *trap = user->trap;
+
 	guard(spinlock)(&trap->path.dentry->d_lock);
-	trap->path.dentry->d_flags &= ~trap_flags[trap->kind];
+	list_del_rcu(&user->in_trap);
+	if (list_empty(&trap->users))
+		trap->path.dentry->d_flags &= ~trap_flags[trap->kind];
+	else
+		user->trap = NULL;
 }
 
-static void trap_restore_operations(struct dentry_trap *trap)
+static void trap_restore_operations(struct trap_user *user)
 {
+	struct dentry_trap *trap = user->trap;
+
+	if (!trap)
+		return;
 	guard(spinlock)(&trap->path.dentry->d_lock);
 	WRITE_ONCE(trap->path.dentry->d_op, trap->original);
 }
 
-static void trap_free(struct dentry_trap *trap)
+static void trap_free(struct trap_user *user)
 {
-	path_put(&trap->path);
-	kvfree(trap);
+	if (user->trap)
+		path_put(&user->trap->path);
+	kvfree(user->trap);
+	kfree(user);
 }
 
-static void traps_for_each(struct llist_node *sets, void (*visit)(struct dentry_trap *))
+static void traps_for_each(struct llist_node *sets, void (*visit)(struct trap_user *))
 {
-	struct dentry_trap *trap, *next;
+	struct trap_user *user, *next;
 	struct kpi_traps *set;
 
 	llist_for_each_entry(set, sets, retired) {
-		list_for_each_entry_safe(trap, next, &set->all, link) {
-			visit(trap);
+		list_for_each_entry_safe(user, next, &set->all, in_set) {
+			visit(user);
 			cond_resched();
 		}
 	}
@@ -330,7 +393,7 @@ static void traps_remove_retired(struct work_struct *work)
 	struct llist_node *sets = llist_del_all(&traps_retired);
 	struct kpi_traps *set, *next;
 
-	traps_for_each(sets, trap_clear_flags);
+	traps_for_each(sets, trap_leave);
 	synchronize_rcu_tasks();
 	traps_for_each(sets, trap_restore_operations);
 	/* The file system's own operations have been called through the copy until now. */

@@ -70,6 +70,7 @@ pub(crate) fn snapshot(
         is_automatic,
         returns_home: target == Some(home),
         is_relocation,
+        is_in_group: matches!(cause, Cause::Relocation { is_in_group: true, .. }),
         is_at_home,
         reader_version: lowest_version(target),
         has_surrogate: former_group.is_some(),

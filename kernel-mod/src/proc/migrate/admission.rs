@@ -109,11 +109,13 @@ pub(crate) fn set_departures(_file: &OpenFile, arg: u64) -> Result<u64> {
 }
 
 /// Whether this node is the home of a process's job. A job whose home is only moving here is new
-/// work, which a cordon has to keep out.
+/// work, which a cordon has to keep out, unless other jobs here are waiting for it.
 pub(crate) fn is_of_own_job(proc: &Runtime, process: GlobalPid) -> bool {
     let tables = proc.tables.lock();
     let job = tables.jobs.get(process.job);
-    job.is_ok_and(|job| !job.is_away() && job.relocation != Relocation::Arriving)
+    job.is_ok_and(|job| {
+        !job.is_away() && (job.relocation != Relocation::Arriving || job.is_rejoining)
+    })
 }
 
 /// Decides from its manifests whether a tree may move to this node.

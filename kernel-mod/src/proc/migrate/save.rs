@@ -106,7 +106,8 @@ impl Freeze {
         by: u32,
         resets_connections: bool,
     ) -> core::result::Result<Self, Blocked> {
-        let cause = Cause::Relocation { by, copies_state: true, resets_connections };
+        let cause =
+            Cause::Relocation { by, copies_state: true, resets_connections, is_in_group: false };
         let (task, init, _) = check_movable(proc, root, cause)?;
         let kind = OutgoingKind::Checkpoint { cause };
         let outgoing =

@@ -73,6 +73,10 @@ fn contention(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     if !takes_part && file.describe().uid == 0 && info.nlink != 0 {
         return None;
     }
+    // Each job of a group gets its own copy of a file without a name.
+    if tree.is_in_group && info.nlink != 0 {
+        return None;
+    }
     let is_contested = locks.iter().any(|it| !is_own(it.file) && (takes_part || it.is_exclusive))
         || file.writable_mappings() > usage.writable_mappings
         || info.nlink == 0 && file.writers() > usage.writable_files;

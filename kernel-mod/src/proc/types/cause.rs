@@ -16,5 +16,5 @@ pub(crate) enum Cause {
     /// writable file mappings along.
     Homeward,
     /// The target becomes the job's home, at the request of the user with this UID.
-    Relocation { by: u32, copies_state: bool, resets_connections: bool },
+    Relocation { by: u32, copies_state: bool, resets_connections: bool, is_in_group: bool },
 }

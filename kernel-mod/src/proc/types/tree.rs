@@ -61,6 +61,8 @@ pub(crate) struct ProcessTree {
     pub(crate) copies_state: bool,
     pub(crate) open_files: OpenFiles,
     pub(crate) terminals: Terminals,
+    /// See [`holon_uapi::proc::CAUSE_IN_GROUP`].
+    pub(crate) is_in_group: bool,
     /// A problem with the structure of the tree, and the descendant that it concerns.
     pub(crate) structural_blocker: Option<(Fact, i32)>,
     /// The user who asked for the move. None if the root of the tree itself needs to go home.
