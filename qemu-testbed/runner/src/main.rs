@@ -178,7 +178,8 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
         host::prepare(Consent::Given)?;
     }
     let (seed, encryption) = (args.seed, args.encryption);
-    up::up(dir, Spec { size, seed, payload, encryption, balance: Balance::All })?.detach()
+    let (balance, are_unlike) = (Balance::All, false);
+    up::up(dir, Spec { size, seed, payload, encryption, balance, are_unlike })?.detach()
 }
 
 fn status(dir: &Path) -> Result<()> {

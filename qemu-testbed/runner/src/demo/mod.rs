@@ -44,7 +44,14 @@ pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
     let started = Instant::now();
     build::with_template(consent, Some(SIZE.shape()))?;
     let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
-    let spec = Spec { size: SIZE, seed: SEED, payload, encryption, balance: Balance::All };
+    let spec = Spec {
+        size: SIZE,
+        seed: SEED,
+        payload,
+        encryption,
+        balance: Balance::All,
+        are_unlike: false,
+    };
     let cluster = match Cluster::up_with(dir, spec) {
         Ok(cluster) => cluster,
         Err(error) => {

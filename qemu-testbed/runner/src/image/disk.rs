@@ -149,6 +149,29 @@ fn make(image: &Image, preload: bool) -> Result<()> {
     }
     fs::create_dir_all(&half_made)?;
 
+    make_reachable(root)?;
+
+    let boot = root.join("boot");
+    fs::copy(boot.join(format!("vmlinuz-{}", image.root.kernel)), half_made.join("vmlinuz"))
+        .context("copy the kernel")?;
+    initramfs::write(&image.root, &half_made.join("initramfs.cpio"))?;
+
+    let disk = half_made.join("disk.raw");
+    if preload {
+        let copy = half_made.join("root");
+        extras::preload(root, &copy)?;
+        write_disk(&copy, "root", &disk)?;
+        fs::remove_dir_all(copy)?;
+    } else {
+        write_disk(root, "root", &disk)?;
+    }
+    fs::rename(&half_made, &image.dir)?;
+    step.done();
+    Ok(())
+}
+
+/// Adds what the testbed needs to boot a root and log in: the overlay, the keys and the user.
+pub(super) fn make_reachable(root: &Path) -> Result<()> {
     // The overlay's modes become those of the guest's `/`, `/etc` and `/usr`.
     environment::with_usual_modes(&place::recipe().join("overlay"), |overlay| {
         let mut copy = Command::new("cp");
@@ -169,26 +192,7 @@ fn make(image: &Image, preload: bool) -> Result<()> {
     for stamp in ["etc/.updated", "var/.updated"] {
         fs::write(root.join(stamp), "")?;
     }
-
-    add_user(root)?;
-
-    let boot = root.join("boot");
-    fs::copy(boot.join(format!("vmlinuz-{}", image.root.kernel)), half_made.join("vmlinuz"))
-        .context("copy the kernel")?;
-    initramfs::write(&image.root, &half_made.join("initramfs.cpio"))?;
-
-    let disk = half_made.join("disk.raw");
-    if preload {
-        let copy = half_made.join("root");
-        extras::preload(root, &copy)?;
-        write_disk(&copy, "root", &disk)?;
-        fs::remove_dir_all(copy)?;
-    } else {
-        write_disk(root, "root", &disk)?;
-    }
-    fs::rename(&half_made, &image.dir)?;
-    step.done();
-    Ok(())
+    add_user(root)
 }
 
 pub(super) fn write_disk(root: &Path, label: &str, disk: &Path) -> Result<()> {

@@ -2,6 +2,9 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
+
+use crate::process;
 
 /// The URI of the first Debian archive among the host's sources, if it is a Debian host.
 pub(crate) fn of_host() -> Option<String> {
@@ -23,6 +26,14 @@ pub(crate) fn of_host() -> Option<String> {
             _ => None,
         }
     })
+}
+
+/// The host's own setting for the age of that mirror's indexes, if it has one. A host needs it if
+/// its mirror is a snapshot, and mmdebstrap does not read the host's configuration.
+pub(crate) fn options_of_host() -> Option<String> {
+    let dump = ["dump", "--no-empty", "Acquire::Check-Valid-Until"];
+    let line = process::output(Command::new("apt-config").args(dump)).ok()?;
+    line.trim().strip_suffix(';').map(str::to_owned)
 }
 
 fn from_list(text: &str) -> Option<String> {

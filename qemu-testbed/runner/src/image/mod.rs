@@ -1,6 +1,7 @@
 //! From packages to a guest that can be started: the root (`root`), the disk, kernel and initramfs
 //! (`disk`, `initramfs`, `cpio`), and a booted guest's state to start nodes from (`template`).
 
+pub(crate) mod conda;
 mod cpio;
 pub(crate) mod disk;
 pub(crate) mod extras;
@@ -10,6 +11,7 @@ mod mirror;
 pub(crate) mod root;
 pub(crate) mod software;
 pub(crate) mod template;
+pub(crate) mod testing;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::OnceLock;

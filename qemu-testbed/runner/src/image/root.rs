@@ -75,12 +75,20 @@ fn key(own: &Path) -> Result<String> {
 fn make(own: &Path, path: &Path) -> Result<()> {
     host::require_root("making the guest root")?;
     let step = Step::start("make the guest root from packages (once)");
+    let half_made = path.with_extension("part");
+    bootstrap(own, &words(&place::recipe().join("suites.txt"))?, &half_made)?;
+    kernel(&half_made)?;
+    fs::rename(&half_made, path)?;
+    step.done();
+    Ok(())
+}
+
+/// Replaces `path` with a root of the first suite, by `packages.txt` and `customize.sh` in `own`.
+pub(super) fn bootstrap(own: &Path, suites: &[String], path: &Path) -> Result<()> {
     let recipe = place::recipe();
-    let suites = words(&recipe.join("suites.txt"))?;
     let Some(release) = suites.first() else { bail!("suites.txt names no suite") };
     let packages = words(&own.join("packages.txt"))?;
-    let half_made = path.with_extension("part");
-    remove(&half_made)?;
+    remove(path)?;
 
     // What it mounts of the host must not stay in a half-made root, which the next run removes.
     let mut command = Command::new("unshare");
@@ -88,6 +96,7 @@ fn make(own: &Path, path: &Path) -> Result<()> {
         .args(["--mount", "--propagation", "private", "mmdebstrap"])
         .args(["--quiet", "--variant=minbase", "--mode=root", "--components=main"])
         .arg("--aptopt=Acquire::Retries \"3\"")
+        .args(mirror::options_of_host().map(|option| format!("--aptopt={option}")))
         // An interrupted build is discarded, so dpkg need not sync each file.
         .arg("--dpkgopt=force-unsafe-io")
         .args(
@@ -106,17 +115,14 @@ fn make(own: &Path, path: &Path) -> Result<()> {
             process::quote(&recipe.to_string_lossy())
         ))
         .args([release.as_str()])
-        .arg(&half_made)
-        .args(sources(&suites));
+        .arg(path)
+        .args(sources(suites));
     let log = place::cache()?.join("root.log");
     let output = process::capture(&mut command)?;
     fs::write(&log, [&output.stdout[..], &output.stderr].concat())?;
     if !output.status.success() {
         bail!("mmdebstrap failed; its output is in {}", log.display());
     }
-    kernel(&half_made)?;
-    fs::rename(&half_made, path)?;
-    step.done();
     Ok(())
 }
 

@@ -58,6 +58,9 @@ pub(crate) struct Config {
     /// Which jobs are balanced.
     #[serde(default)]
     pub balance: Balance,
+    /// Whether node1 has a package, a group and a mount that the others lack.
+    #[serde(default)]
+    pub are_unlike: bool,
     /// The digest of each package that the nodes have installed, by its name.
     #[serde(default)]
     pub packages: BTreeMap<String, String>,

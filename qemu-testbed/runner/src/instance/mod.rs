@@ -8,4 +8,5 @@ pub(crate) mod ready;
 pub(crate) mod reload;
 pub(crate) mod reuse;
 pub(crate) mod supervisor;
+pub(crate) mod unlike;
 pub(crate) mod up;

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,10 +11,10 @@ use anyhow::{anyhow, bail, Context, Result};
 
 use super::client::Instance;
 use super::control::{Balance, Boot, Config, Encryption, NodeState};
-use super::reload;
+use super::{reload, unlike};
 use crate::delay;
-use crate::image::{self, Kernel};
-use crate::node::console;
+use crate::image::{self, template, Kernel};
+use crate::node::{console, qemu};
 
 /// A warm guest answers in a second; a cold one after its boot, for which the debug kernel needs
 /// minutes.
@@ -41,6 +42,7 @@ pub(crate) fn all(instance: &Instance, boots: &[Boot]) -> Result<()> {
                 identify(instance, node, boot)?;
                 give_key(instance, node)?;
             }
+            unlike::apply(instance, node)?;
             configure(instance, node)?;
             begin(instance, node)
         })
@@ -65,9 +67,28 @@ pub(crate) fn booted(instance: &mut Instance, node: usize, boot: Boot) -> Result
         identify(instance, node, boot)?;
         if boot == Boot::Warm {
             reload::catch_up(instance, node)?;
+            unlike::apply(instance, node)?;
             give_key(instance, node)?;
             configure(instance, node)?;
         }
+        begin(instance, node)
+    })
+}
+
+/// Boots a node that is off from a fresh copy of another disk, and installs Holon there.
+pub(crate) fn with_disk(
+    instance: &mut Instance,
+    node: usize,
+    disk: &Path,
+    packages: &[PathBuf],
+) -> Result<()> {
+    qemu::overlay(disk, "raw", &instance.config.file(node, "qcow2"))?;
+    instance.start(node, Boot::Cold)?;
+    with_retries(instance, node, Boot::Cold, |instance, _| {
+        identify(instance, node, Boot::Cold)?;
+        template::install(&instance.ssh_unchecked(node)?, packages)?;
+        give_key(instance, node)?;
+        configure(instance, node)?;
         begin(instance, node)
     })
 }

@@ -68,6 +68,8 @@ pub(crate) struct Spec {
     pub encryption: Encryption,
     /// Which jobs are balanced.
     pub balance: Balance,
+    /// Whether node1 has a package, a group and a mount that the others lack.
+    pub are_unlike: bool,
 }
 
 /// What is put into the guests.
@@ -101,7 +103,7 @@ fn is_holond(package: &Path) -> bool {
 
 /// Brings up a cluster that is tied to the returned connection until `detach`.
 pub(crate) fn up(dir: &Path, spec: Spec) -> Result<Instance> {
-    let Spec { size, seed, payload, encryption, balance } = spec;
+    let Spec { size, seed, payload, encryption, balance, are_unlike } = spec;
     if size.nodes == 0 || size.nodes > NODES_MAX {
         bail!("a cluster has 1 to {NODES_MAX} nodes");
     }
@@ -146,6 +148,7 @@ pub(crate) fn up(dir: &Path, spec: Spec) -> Result<Instance> {
         has_holond: packages.iter().any(|package| is_holond(package)),
         encryption,
         balance,
+        are_unlike,
         packages: reload::digests(&packages)?,
     };
     let mut instance = supervise(&config)?;

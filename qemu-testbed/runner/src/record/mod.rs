@@ -51,7 +51,8 @@ pub(crate) fn run(dir: &Path, args: &cli::Record, consent: Consent) -> Result<()
         build::all(consent)?;
     }
     let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
-    let spec = Spec { size: SIZE, seed: 1, payload, encryption, balance: Balance::All };
+    let spec =
+        Spec { size: SIZE, seed: 1, payload, encryption, balance: Balance::All, are_unlike: false };
     let mut cluster = Cluster::up_with(dir, spec)?;
     let step = Step::start(format!("start programs on node{DRAINED} and drain it"));
     let recording = record(&mut cluster)?;

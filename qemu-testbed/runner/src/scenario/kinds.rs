@@ -41,11 +41,14 @@ const KINDS: &[&[&str]] = &[
     &["upgrade-"],
     &["build", "place-", "node-killed", "busy-node-is-heard"],
     COMPARISONS,
+    INSTALLATIONS,
     SOAKS,
 ];
 
 /// These run other projects' test suites or large programs, which takes too long for CI.
 const COMPARISONS: &[&str] = &["compare-", "runtime-"];
+/// These copy whole environments and distributions between guests, which takes too long as well.
+const INSTALLATIONS: &[&str] = &["software-"];
 /// These only mix what the other kinds test.
 const SOAKS: &[&str] = &["soak"];
 
@@ -108,7 +111,7 @@ fn every_scenario_is_of_exactly_one_kind() {
 
 #[test]
 fn the_quick_set_has_a_scenario_of_every_kind() {
-    for kind in KINDS.iter().filter(|kind| ![COMPARISONS, SOAKS].contains(kind)) {
+    for kind in KINDS.iter().filter(|kind| ![COMPARISONS, INSTALLATIONS, SOAKS].contains(kind)) {
         let is_covered = candidates().any(|scenario| scenario.quick && is_of(kind, scenario));
         assert!(is_covered, "no quick scenario starts with one of {kind:?}");
     }

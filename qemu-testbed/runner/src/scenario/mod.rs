@@ -57,6 +57,7 @@ mod service_updates;
 mod siting;
 mod soak;
 mod sockets;
+mod software;
 mod source_killed;
 mod speed;
 mod store;

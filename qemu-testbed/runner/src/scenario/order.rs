@@ -9,8 +9,8 @@ use super::{
     install, job, join, kill_mid_move, laptop, lend, lend_home, limits, load_killed, memory, moves,
     node_killed, place, places, pressure, reboot, refused, remote_files, rights, runtime, same,
     saving, service, service_commands, service_faults, service_network, service_nodes,
-    service_updates, siting, soak, sockets, source_killed, speed, store, stored, suite, swap,
-    tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state, vfork_refused, via,
+    service_updates, siting, soak, sockets, software, source_killed, speed, store, stored, suite,
+    swap, tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state, vfork_refused, via,
     volume, wireguard,
 };
 use crate::build::released::V0_2_0;
@@ -202,6 +202,7 @@ const ORDER: &[&[Scenario]] = &[
         long("checkpoint-hold-output", held::power_cut).packaged(),
         long("checkpoint-upkeep", stored::upkeep).packaged(),
     ],
+    software::ALL,
     soak::ALL,
     &[
         quick("upgrade-state", upgrade_state::run).packaged(),

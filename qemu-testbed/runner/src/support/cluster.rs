@@ -122,10 +122,10 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts an unencrypted cluster that balances only the jobs which ask for it.
+    /// Starts an unencrypted cluster of equal nodes that balances only the jobs which ask for it.
     pub(crate) fn up(dir: &Path, size: Size, seed: u64) -> Result<Self> {
-        let (payload, encryption) = (Payload::Holon, Encryption::Plain);
-        Self::up_with(dir, Spec { size, seed, payload, encryption, balance: Balance::Asked })
+        let (payload, encryption, balance) = (Payload::Holon, Encryption::Plain, Balance::Asked);
+        Self::up_with(dir, Spec { size, seed, payload, encryption, balance, are_unlike: false })
     }
 
     /// Starts a cluster in a directory, replacing any that runs there.

@@ -13,6 +13,7 @@ pub(crate) mod counters;
 pub(crate) mod counting;
 pub(crate) mod cpus;
 pub(crate) mod dkms;
+pub(crate) mod environments;
 pub(crate) mod everyday;
 pub(crate) mod evidence;
 pub(crate) mod expected;

@@ -16,6 +16,8 @@ pub(crate) struct Scenario {
     pub quick: bool,
     /// The configuration that the cluster gets before the test starts.
     pub balance: Balance,
+    /// Whether node1 has a package, a group and a mount that the others lack.
+    pub are_unlike: bool,
     /// Builds what only this scenario needs, before its time limit starts.
     pub prepare: fn() -> Result<()>,
 }
@@ -27,6 +29,11 @@ impl Scenario {
         Self { balance: Balance::All, ..self }
     }
 
+    /// Runs it on nodes that differ.
+    pub(crate) const fn unlike(self) -> Self {
+        Self { are_unlike: true, ..self }
+    }
+
     pub(crate) const fn prepared_by(self, prepare: fn() -> Result<()>) -> Self {
         Self { prepare, ..self }
     }
@@ -36,10 +43,17 @@ pub(crate) type Test = fn(&mut Cluster) -> Result<()>;
 
 /// A scenario of the quick set. It should take less than a minute on two cores without KVM.
 pub(crate) const fn quick(name: &'static str, run: Test) -> Scenario {
-    Scenario { name, run, quick: true, balance: Balance::Asked, prepare: || Ok(()) }
+    Scenario { quick: true, ..long(name, run) }
 }
 
 /// A scenario that runs only by name or with `--all`.
 pub(crate) const fn long(name: &'static str, run: Test) -> Scenario {
-    Scenario { name, run, quick: false, balance: Balance::Asked, prepare: || Ok(()) }
+    Scenario {
+        name,
+        run,
+        quick: false,
+        balance: Balance::Asked,
+        are_unlike: false,
+        prepare: || Ok(()),
+    }
 }

@@ -19,7 +19,7 @@ use crate::given::Stopwatch;
 use crate::image::{self, Kernel};
 use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{self, Payload, Size, Spec};
-use crate::instance::{ready, reuse};
+use crate::instance::{ready, reuse, unlike};
 use crate::scenario::order::{self, ENCRYPTED, MIXED, PLAIN, WIDE};
 use crate::support::cluster::Cluster;
 use crate::support::scenario::Scenario;
@@ -60,8 +60,8 @@ struct Group {
 
 /// All scenarios, by the kind of cluster that they need.
 fn groups(seed: u64) -> [Group; 5] {
-    let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
-    let usual = Spec { size: SIZE, seed, payload, encryption, balance: Balance::Asked };
+    let (payload, encryption, balance) = (Payload::LastBuild, Encryption::Plain, Balance::Asked);
+    let usual = Spec { size: SIZE, seed, payload, encryption, balance, are_unlike: false };
     // Under emulation, the debug kernel cannot bring up more than ten CPUs in time.
     let nodes = if image::kernel() == Kernel::Debug { 2 } else { SIZE.nodes };
     let wide = Spec { size: Size { nodes, wide: Some(1), ..SIZE }, ..usual };
@@ -162,7 +162,8 @@ impl Plan {
         while let Some(mut group) = self.next_group() {
             while !group.scenarios.is_empty() && lock(tally).may_continue() {
                 kept = None;
-                let spec = Spec { balance: group.scenarios[0].balance, ..group.spec };
+                let Scenario { balance, are_unlike, .. } = *group.scenarios[0];
+                let spec = Spec { balance, are_unlike, ..group.spec };
                 let Some(mut cluster) = self.start(dir, spec, tally)? else { break };
                 let records = run_on(dir, &mut cluster, &mut group, self.clusters, tally);
                 let passed = records.iter().all(|record| record.failures.is_empty());
@@ -291,8 +292,9 @@ fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, limit: Durati
         }
         late
     });
-    let result =
-        balancer::configure(cluster, scenario.balance).and_then(|()| (scenario.run)(cluster));
+    let result = unlike::configure(cluster.instance(), scenario.are_unlike)
+        .and_then(|()| balancer::configure(cluster, scenario.balance))
+        .and_then(|()| (scenario.run)(cluster));
     drop(end);
     if watchdog.join().unwrap_or(false) {
         let minutes = limit.as_secs() / 60;
