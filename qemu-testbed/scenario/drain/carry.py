@@ -1,6 +1,6 @@
 """Drains node1 of ordinary jobs, which take their files along.
 
-Runs as root on node1. The arguments name the cases.
+Runs as root on node1. The arguments name the cases, each followed by any jobs, as in `case,3,4`.
 """
 
 import contextlib
@@ -187,22 +187,34 @@ def locks():
         eventually("the release", lambda: not is_locked())
 
 
-def shared():
+def homes(jobs: list[int]) -> set[str]:
+    return {show(job)["home"] for job in jobs}
+
+
+def bring_back(jobs: list[int]) -> None:
+    sh("clusterctl uncordon node1")
+    eventually("the returns", lambda: homes(jobs) == {"node1"})
+    for job in jobs:
+        works(job)
+
+
+def refused(reason: str, options: str = "") -> None:
+    said = " ".join(sh(f"clusterctl drain node1 {options} 2>&1; true").split())
+    assert "safe to power off: no" in said and reason in said, said
+
+
+def shared() -> None:
     """Jobs that work in one project, or append to one file at home, get no separate copies."""
-
-    def stay(jobs, directory, options=""):
-        said = " ".join(sh(f"clusterctl drain node1 {options} 2>&1; true").split())
-        assert "safe to power off: no" in said and "--independent" in said, said
-        for job, other in zip(jobs, reversed(jobs), strict=True):
-            assert f"it shares {directory} with job {other}" in said, said
-            same(show(job)["home"], "node1")
-
     with files():
         jobs = [start(name, WORK) for name in ("carry-one", "carry-two")]
-        stay(jobs, WORK, "--dry-run")
+        drain(jobs, "--dry-run")
+        jobs.append(int(as_user("clusterctl run -d --restart exec -- sleep 1000", WORK)))
+        why = f"it shares {WORK} with jobs {jobs[1]}, {jobs[2]}, and they cannot leave together"
+        refused(f"{why} (job {jobs[2]}: it is restartable)", "--dry-run")
         drain(jobs, "--dry-run --independent")
         said = sh("clusterctl drain node1 --dry-run --allow-wait 2>&1")
-        assert said.count("without its files: it shares") == 2 and "power off: yes" in said, said
+        assert said.count("without its files: it shares") == 3 and "power off: yes" in said, said
+        sh(f"clusterctl job kill {jobs[2]}; clusterctl job wait {jobs.pop()}; true")
         for job in jobs:
             finish(job)
 
@@ -214,15 +226,100 @@ def shared():
             sh(f"clusterctl job kill {job}; clusterctl job wait {job}; true")
 
         # Each has the file open only for a moment, and a restart must not lose what is known.
-        jobs = [start("carry-table", HOME) for _ in range(2)]
+        jobs = [start("carry-table", HOME) for _ in range(3)]
         sh("systemctl restart holond")
         nodes_up = "clusterctl status -o json | jq '.nodes_up == .nodes_total'"
         eventually("the other nodes", lambda: sh(nodes_up) == "true")
-        stay(jobs, HOME)
+        drain(jobs)
+        (host,) = homes(jobs)
+        third = "node3" if host == "node2" else "node2"
+        said = " ".join(sh(f"clusterctl job move {jobs[0]} --to {third} 2>&1; true").split())
+        assert "moves only with them, to node1" in said, said
+        # The stubs of the copy apply to each job, even when the one that has made them is gone.
+        finish(jobs[2])
+        for job in jobs[:2]:
+            needs_the_disk(job)
+        bring_back(jobs[:2])
+        for job in jobs[:2]:
+            finish(job)
+        rows_written = (HOME / "carry-table.out").read_text().splitlines()
+        same(sorted(rows_written), sorted(line for job in jobs for line in log(job)))
+
+
+def divided() -> None:
+    """A job is refused after another of its group has left, which therefore comes back."""
+    with files():
+        # The module counts the writers of a deleted file only when a job is frozen.
+        script = f"exec 3>gone; rm gone; trap : USR1; {APPEND} carry-table; :"
+        jobs = [int(as_user(f"clusterctl run -d -- sh -c '{script}'", WORK))]
+        jobs.append(start("carry-table", WORK))
+        works(jobs[0])
+        shell = sh("pgrep -f '^sh -c exec 3>gone'")
+        with Path(f"/proc/{shell}/fd/3").open("w"):
+            refused(f"cannot leave together: job {jobs[0]}: ")
+        same([(show(job)["home"], show(job)["moves"]) for job in jobs], [("node1", 0), ("node1", 2)])
+        for job in jobs:
+            works(job)
         for job in jobs:
             finish(job)
-        rows_written = len((HOME / "carry-table.out").read_text().splitlines())
-        same(rows_written, sum(len(log(job)) for job in jobs))
+        rows_written = (WORK / "carry-table.out").read_text().splitlines()
+        same(sorted(rows_written), sorted(line for job in jobs for line in log(job)))
+
+
+def end_run(job: int, name: str, by: int) -> None:
+    """Ends a run of the sweep by a file that the job `by` creates."""
+    sh(f"clusterctl job exec --cwd {WORK} {by} -- touch {name}.over && clusterctl job wait {job}")
+
+
+def leave_sweep() -> None:
+    """Starts a sweep, drains the node, and prints the numbers of the jobs."""
+    here = Path(__file__).parent
+    as_user(f"mkdir {WORK} && cp {here}/run.sh {here}/run.py {WORK} && echo 1 >{WORK}/counter")
+    create = "pragma journal_mode = wal; create table runs (number)"
+    as_user(f"python3 -S -c \"import sqlite3; sqlite3.connect('table.db').executescript('{create}')\"", WORK)
+    commands = ["bash run.sh a", "bash run.sh b", "python3 -S run.py c", "python3 -S run.py d"]
+    jobs = [int(as_user(f"clusterctl run -d -- {command}", WORK)) for command in commands]
+    for job in jobs:
+        works(job)
+    drain(jobs)
+    same(len(homes(jobs)), 1)
+    original = (WORK / "table.txt").read_text()
+    works(jobs[0])
+    same((WORK / "table.txt").read_text(), original)
+    print(",".join(map(str, jobs)))
+
+
+def sweep_away(*jobs: int) -> None:
+    """Runs on node2 while node1 is off."""
+    for job in jobs:
+        works(job)
+    end_run(jobs[0], "a", by=jobs[1])
+
+
+def sweep_back(*jobs: int) -> None:
+    """The rest of the sweep returns, leaves again, and ends away."""
+    first, second, third, fourth = jobs
+    try:
+        bring_back([second, third, fourth])
+        assert set(log(first)) <= set((WORK / "table.txt").read_text().splitlines())
+        drain([second, third, fourth])
+        original = (WORK / "table.txt").read_text()
+        works(second)
+        end_run(fourth, "d", by=second)
+        end_run(second, "b", by=third)
+        same((WORK / "table.txt").read_text(), original)
+        end_run(third, "c", by=third)
+        table = sorted((WORK / "table.txt").read_text().splitlines())
+        count = int((WORK / "counter").read_text()) - 1
+        same(table, sorted(sh(f"seq {count} | factor").splitlines()))
+        same(table, sorted(log(first) + log(second)))
+        query = "sqlite3.connect('table.db').execute('select number from runs').fetchall()"
+        numbers = as_user(f'python3 -S -c "import sqlite3; print(*[n for n, in {query}])"', WORK)
+        same(numbers.split(), sorted(log(third) + log(fourth), key=int))
+        check_files(numbers.split())
+        eventually("the removal", lambda: not list(Path("/var/lib/holon/carried").glob("shared-*")))
+    finally:
+        sh(f"clusterctl uncordon node1; rm -rf {WORK}")
 
 
 def conflict():
@@ -262,4 +359,5 @@ def leave_ledger():
 
 if __name__ == "__main__":
     for case in sys.argv[1:]:
-        globals()[case]()
+        name, *numbers = case.split(",")
+        globals()[name](*map(int, numbers))

@@ -7,7 +7,7 @@ use crate::support::cluster::{as_user, eventually, exit, Cluster, PROGRAMS, SOON
 use crate::support::counting;
 use crate::support::ledger::{reaches, Ledger};
 use crate::support::resting::Resting;
-use crate::support::scripts::{installed, play, script};
+use crate::support::scripts::{installed, play, script, script_on};
 use crate::support::upgrades::boot_kernel;
 
 /// node2 is drained of two guests and powered off. Both keep running, as does a bystander.
@@ -142,9 +142,19 @@ pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "rm -r /tmp/of-root").map(drop)
 }
 
-/// An ordinary job leaves with its files on request. Those that cooperate stay.
+/// An ordinary job leaves with its files on request. Those that cooperate leave together.
 pub(crate) fn carry(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "drain/carry.py on_request locks shared")
+    play(cluster, "drain/carry.py on_request locks shared divided")
+}
+
+/// The runs of a sweep work in one copy while their node is off, and each result arrives once.
+pub(crate) fn sweep(cluster: &mut Cluster) -> Result<()> {
+    let jobs = cluster.sh(1, &script(cluster, "drain/carry.py leave_sweep")?)?;
+    cluster.kill(1)?;
+    cluster.sees_up(2, 2)?;
+    cluster.sh(2, &script_on(cluster, 2, &format!("drain/carry.py sweep_away,{jobs}"))?)?;
+    cluster.boot(1)?;
+    play(cluster, &format!("drain/carry.py sweep_back,{jobs}"))
 }
 
 /// A job with files leaves a node with Linux 6.18 for one with the newest kernel, and returns.

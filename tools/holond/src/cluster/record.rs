@@ -6,6 +6,7 @@ pub(crate) mod cpu;
 pub(crate) mod ending;
 pub(crate) mod files;
 pub(crate) mod fit;
+pub(crate) mod group;
 pub(crate) mod life;
 
 pub(crate) use life::JobState;
@@ -79,6 +80,9 @@ pub(crate) struct JobRecord {
     /// The directories that move with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) carried: Vec<carried::Carried>,
+    /// Set if it shares the copies of these with other jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) group: Option<group::Group>,
     /// Its own IP addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<ipnet::IpNet>,
@@ -307,6 +311,7 @@ pub(crate) mod tests {
             has_terminal: false,
             files: Location::Local,
             carried: Vec::new(),
+            group: None,
             addresses: Vec::new(),
             hostname: None,
             moves: 0,

@@ -253,6 +253,11 @@ impl JobTable {
         self.records.values().filter(alive).cloned().collect()
     }
 
+    /// The jobs of the group with this ID, including those that have ended.
+    pub(crate) fn members(&self, id: &str) -> Vec<JobRecord> {
+        self.records.values().filter(|it| it.is_member_of(id)).cloned().collect()
+    }
+
     /// Whether so many jobs have ended since this one was started that its own end may have been
     /// forgotten.
     pub(crate) fn may_have_forgotten(&self, record: &JobRecord) -> bool {

@@ -1,6 +1,7 @@
 //! The part of a drain that moves the homes of this node's jobs.
 
 use super::cpus;
+use super::groups::{self, flatten, Together};
 use super::observer::Observer;
 use super::plan::{self, Candidate};
 use crate::cluster::failover::siting;
@@ -13,8 +14,7 @@ use crate::home_move::requests::{Belongings, CheckLeave, ConfirmHome, LeaveHome}
 use crate::host::mounts;
 use crate::job::{lent, Jobs};
 use crate::job_files::blocked::{Blocked, Cause};
-use crate::job_files::ordinary::sharing::{shared_directories, Shared};
-use crate::rpc::CallError;
+use crate::job_files::ordinary::sharing::{group_of, shared_directories, Shared};
 use crate::transfer::check::HAS_WORKSPACE;
 use crate::transfer::terminal::inner::attach_commands;
 use crate::transfer::turns::{CONCURRENT_MAX, MOVE_TIME};
@@ -23,6 +23,8 @@ use holon_api::rows::{JobFate, JobOutcome, ProcessRow};
 use holon_api::ApiError;
 use parking_lot::Mutex;
 use std::cell::LazyCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The most nodes that one job is offered to.
@@ -51,6 +53,7 @@ pub(super) struct Ways {
 /// Whether a job that shares a directory with another one may leave with a copy of its own.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Separate {
+    /// It leaves together with the others, if they all can.
     Never,
     /// If it cannot wait, because it would otherwise be killed.
     AsLastResort,
@@ -104,6 +107,8 @@ pub(super) struct Home {
     pub(super) target: Result<u32, String>,
     /// The move to the target, and then those to try if it fails.
     moves: Vec<LeaveHome>,
+    /// Set if it leaves with the jobs that share its directory. That comes before `moves`.
+    together: Option<Arc<Together>>,
     belongings: Belongings,
     /// Why an ordinary job has to leave without its files.
     not_carried: Option<String>,
@@ -114,10 +119,11 @@ pub(super) struct Home {
 impl Home {
     /// What the plan expects to become of the job.
     pub(super) fn outcome(&self, cluster: &Cluster) -> JobOutcome {
+        let moves = self.together.as_ref().map_or(&self.moves, |together| &together.moves);
         outcome(
             &self.record,
             match &self.target {
-                Ok(_) => self.moved(cluster, &self.moves[0], 0),
+                Ok(_) => self.moved(cluster, &moves[0], 0),
                 Err(reason) => JobFate::Stays { reason: reason.clone() },
             },
         )
@@ -148,7 +154,26 @@ impl Home {
             (Err(reason), _) => format!("stays: {reason}"),
         };
         let JobRecord { job, account, command, .. } = &self.record;
-        format!("     job {job} ({}) {}  {fate}", account.name, plan::short(command))
+        let first = self.together.as_ref().and_then(|it| it.jobs.iter().find(|it| *it != job));
+        let with = first.map(|it| format!(", in one copy with job {it}")).unwrap_or_default();
+        format!("     job {job} ({}) {}  {fate}{with}", account.name, plan::short(command))
+    }
+
+    /// Takes the plan for the jobs that share its directory, or the reason why they have none.
+    fn join(&mut self, group: &Result<Arc<Together>, String>) {
+        match group {
+            Ok(together) => {
+                let belongings = together.belongings.get(&self.record.job).cloned();
+                (self.target, self.not_carried) = (Ok(together.moves[0].to), None);
+                (self.belongings, self.together) =
+                    (belongings.unwrap_or_default(), Some(together.clone()));
+            }
+            Err(why) => {
+                let shared = self.not_carried.take().unwrap_or_default();
+                let why = format!("{shared}, and they cannot leave together ({why})");
+                (self.target, self.not_carried) = (Err(why.clone()), Some(why));
+            }
+        }
     }
 }
 
@@ -169,13 +194,10 @@ pub(super) fn plan(
     ours.retain(|it| !(it.is_lent_run() && lent::can_be_recalled(&jobs.cluster)));
     let mut services = siting::for_drain(&jobs.cluster);
     let shared = LazyCell::new(|| shared_directories(jobs));
+    let mut groups = BTreeMap::new();
     let choose = |record: JobRecord| {
-        let own = rows.iter().filter(|row| row.job == record.job);
-        let bytes = own.map(|row| row.local_bytes + row.remote_bytes).sum();
-        let ways = ways(&record);
-        // A job that is restarted loses less than one that waits for a CPU feature.
-        let may_wait = ways.kills_rest && !record.runs_again();
-        let needs = Demand { may_wait, ..code::needs_of_home(&jobs.cluster, &record) };
+        let (bytes, ways) = (memory(rows, &[record.job]), ways(&record));
+        let needs = demand(&jobs.cluster, &record, ways);
         let sites = services.remove(&record.job);
         let targets = rank(&room, sites.as_ref(), bytes, needs);
         let no_target = no_target(candidates, sites.as_ref(), needs);
@@ -199,8 +221,15 @@ pub(super) fn plan(
             _ => no_target.as_str(),
         }));
         let (belongings, attach) = (Belongings::default(), attach_commands(jobs, record.job));
-        let mut home = Home { record, target, moves, belongings, not_carried, attach };
-        choose(jobs, &mut home);
+        let mut home =
+            Home { record, target, moves, together: None, belongings, not_carried, attach };
+        if home.not_carried.is_some() && home.record.uses_home_disk() {
+            let plan = |all: &Vec<u32>| plan_together(&jobs.cluster, all, (rows, &room), ways);
+            home.join(groups.entry(group_of(&shared, home.record.job)).or_insert_with_key(plan));
+        }
+        if home.together.is_none() {
+            choose(jobs, &mut home);
+        }
         if let (Err(why), Some(remedies)) = (&mut home.target, remedies) {
             *why = format!("{why}; {remedies}");
         }
@@ -210,6 +239,36 @@ pub(super) fn plan(
         home
     };
     ours.into_iter().map(choose).collect()
+}
+
+fn memory(rows: &[ProcessRow], jobs: &[u32]) -> u64 {
+    let own = rows.iter().filter(|row| jobs.contains(&row.job));
+    own.map(|row| row.local_bytes + row.remote_bytes).sum()
+}
+
+fn demand(cluster: &Cluster, record: &JobRecord, ways: Ways) -> Demand {
+    // A job that is restarted loses less than one that waits for a CPU feature.
+    let may_wait = ways.kills_rest && !record.runs_again();
+    Demand { may_wait, ..code::needs_of_home(cluster, record) }
+}
+
+/// Chooses one node for jobs that share a directory.
+fn plan_together(
+    cluster: &Cluster,
+    jobs: &[u32],
+    (rows, room): (&[ProcessRow], &[(u32, load::NodeInfo, u32)]),
+    ways: Ways,
+) -> Result<Arc<Together>, String> {
+    let all: Vec<JobRecord> = jobs.iter().filter_map(|job| cluster.job(*job)).collect();
+    let (bytes, mut room, mut targets) = (memory(rows, jobs), room.to_vec(), Vec::new());
+    for needs in all.iter().map(|record| demand(cluster, record, ways)) {
+        room.retain(|(_, info, _)| !cpus::fit(needs, info).is_barred());
+        targets = rank(&room, None, bytes, needs);
+    }
+    let first = all.iter().find(|record| record.uses_home_disk());
+    let mut moves = first.map(|record| ways.moves(record, &targets)).unwrap_or_default();
+    moves.retain(|it| it.takes_files);
+    groups::plan(cluster, jobs.to_vec(), moves).map(Arc::new)
 }
 
 /// What lets a job leave that shares a directory. Only a detached, ordinary job can wait.
@@ -297,10 +356,6 @@ fn give_up_first(moves: &mut Vec<LeaveHome>, cause: Cause) {
     moves.retain(|it| cause == Cause::Target || it.takes_files != failed.takes_files);
 }
 
-fn flatten<T>(reply: Result<Result<T, Blocked>, CallError>) -> Result<T, Blocked> {
-    reply.unwrap_or_else(|error| Err(Blocked::new(Cause::Job, error)))
-}
-
 /// Carries out a plan, several jobs at a time. No move is started after `end`.
 pub(super) fn move_all(
     cluster: &Cluster,
@@ -308,14 +363,17 @@ pub(super) fn move_all(
     end: Instant,
     observer: &dyn Observer,
 ) -> Result<Vec<JobOutcome>, ApiError> {
-    let queue = Mutex::new(homes.iter().enumerate());
+    let (left, failures) = move_groups(cluster, homes, end, observer)?;
+    let is_here = |(_, home): &(usize, &Home)| left.iter().all(|it| it.job != home.record.job);
+    let queue = Mutex::new(homes.iter().enumerate().filter(is_here));
     let work = || {
         let mut outcomes = Vec::new();
         // A function call, so that the lock is not held during the move.
         let next = || queue.lock().next();
         while let Some((index, home)) = next() {
             let prefix = format!("[job {}/{}] job {}", index + 1, homes.len(), home.record.job);
-            outcomes.push(move_one(cluster, home, end, &|text| {
+            let failure = failures.get(&home.record.job);
+            outcomes.push(move_one(cluster, (home, failure), end, &|text| {
                 observer.progress(format!("{prefix} {text}"))
             })?);
         }
@@ -340,20 +398,54 @@ pub(super) fn move_all(
                 *fate = JobFate::Stays { reason: stays.error.why };
             }
         }
+        outcomes.extend(left.iter().cloned());
         Ok(outcomes)
     })
 }
 
+/// Moves the jobs that leave together. Returns those that have left, and why each other has not.
+fn move_groups(
+    cluster: &Cluster,
+    homes: &[Home],
+    end: Instant,
+    observer: &dyn Observer,
+) -> Result<(Vec<JobOutcome>, BTreeMap<u32, String>), ApiError> {
+    let (mut left, mut failures, mut results) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    for (home, together) in homes.iter().filter_map(|it| Some((it, it.together.as_ref()?))) {
+        if !results.contains_key(&together.jobs) {
+            results.insert(&together.jobs, together.leave(cluster, end, observer)?);
+            // Those that have left without the others return.
+            wait_for_others(cluster, end, observer)?;
+        }
+        let (job, result) = (home.record.job, &results[&together.jobs]);
+        let now = cluster.job(job).map(|it| it.home);
+        match together.moves.iter().find(|how| Some(how.to) == now) {
+            Some(how) => {
+                let moved = result.iter().flatten().find(|it| it.job == job);
+                let fate = home.moved(cluster, how, moved.map_or(0, |it| it.freeze_us));
+                left.push(outcome(&home.record, fate));
+            }
+            None => {
+                let why = result.as_ref().err().map_or("it has ended", String::as_str);
+                let why = format!("the jobs that share its files cannot leave together: {why}");
+                failures.insert(job, why);
+            }
+        }
+    }
+    Ok((left, failures))
+}
+
+/// `failure` is why the job has not left with its group.
 fn move_one(
     cluster: &Cluster,
-    home: &Home,
+    (home, failure): (&Home, Option<&String>),
     end: Instant,
     report: &dyn Fn(String) -> Result<(), ApiError>,
 ) -> Result<JobOutcome, ApiError> {
     if home.target.is_err() {
         return Ok(home.outcome(cluster));
     }
-    let mut reason = String::from("the timeout expired before its turn");
+    let mut reason = failure.map_or("the timeout expired before its turn", |it| it).to_owned();
     let mut moves = home.moves.clone();
     while let Some(request) = moves.first().cloned().filter(|_| Instant::now() <= end) {
         report(format!("-> {}", cluster.node.config.name(request.to)))?;
@@ -388,6 +480,7 @@ pub(super) fn wait_for_others(
         let is_drained = cluster.state().cordons.is_drained(cluster.node.own());
         let busy = ours.iter().find_map(|it| match it.state() {
             _ if it.moving_to.is_some() => Some((it.job, "whose home is already moving")),
+            _ if it.is_held() => Some((it.job, "which is stopped until its group is on one node")),
             // It either runs soon, or is handed back, because a drain ends its back-off.
             JobState::Starting if it.is_service() && is_drained => {
                 Some((it.job, "which is starting or stopping"))

@@ -5,6 +5,7 @@ mod attempts;
 mod cpus;
 pub(crate) mod evacuate;
 mod force;
+mod groups;
 mod homes;
 mod loans;
 mod observer;

@@ -4,10 +4,12 @@ use super::requests::{LeaveHome, OfferHome};
 use super::HomeMoves;
 use crate::cluster::nodes::{code, machines};
 use crate::cluster::record::files::Location;
+use crate::cluster::record::group::Group;
 use crate::cluster::record::JobRecord;
 use crate::job::checks;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
+use crate::job_files::ordinary::plan::Plan;
 use crate::job_files::{carry, disk_node, kernel_state, libraries, software};
 use crate::transfer::check::{add_plan, of_job, of_processes};
 use crate::transfer::{ports, terminal};
@@ -15,9 +17,51 @@ use crate::transfer::{ports, terminal};
 /// Makes all checks. The surveys of the job's kernel state and system files only spare it a move
 /// that cannot succeed, because the copy repeats them. They are left out if the move `is_checked`.
 pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked> {
+    of_part(it, how, None)
+}
+
+/// What a job that moves with others has in common with them.
+pub(super) struct Part<'a> {
+    pub(super) group: &'a Group,
+    pub(super) plan: Option<&'a Plan>,
+}
+
+/// Whether a job is in a group, and is not the last one that works in its copy.
+pub(super) fn has_companions(it: &HomeMoves, record: &JobRecord) -> bool {
+    let Some(group) = &record.group else { return false };
+    let counts = |other: &JobRecord| {
+        other.job != record.job && (other.has_copies() || !other.state().is_over())
+    };
+    record.is_held()
+        || record.uses_home_disk()
+        || it.cluster.state().jobs.members(&group.id).iter().any(counts)
+}
+
+/// The refusal to move a member without the others, or to a third node.
+pub(super) fn inseparable(it: &HomeMoves, group: &Group) -> Blocked {
+    let name = it.node.config.name(group.disk);
+    let why = format!("it shares its files with other jobs, and moves only with them, to {name}");
+    Blocked::new(Cause::Target, why)
+}
+
+/// Like [`all`], for a job that may be a part of a group.
+pub(super) fn of_part(
+    it: &HomeMoves,
+    how: &LeaveHome,
+    part: Option<Part<'_>>,
+) -> Result<Candidate, Blocked> {
     let LeaveHome { job, requester, takes_files, stays_away, reset_connections, .. } = *how;
     let _checks = checks::pause(&it.jobs, job);
     let mut candidate = of_job(&it.transfers, job, takes_files)?;
+    match (&part, &candidate.record.group) {
+        (Some(part), _) => {
+            (candidate.is_member, candidate.record.group) = (true, Some(part.group.clone()));
+        }
+        (None, Some(group)) if has_companions(it, &candidate.record) => {
+            return Err(inseparable(it, group));
+        }
+        (None, _) => {}
+    }
     candidate.record.reset_connections |= reset_connections;
     if candidate.record.uses_home_disk() {
         candidate.record.stays_away = stays_away;
@@ -32,7 +76,10 @@ pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked>
         kernel_state::transfer::check(&candidate)?;
         carry::check_encryption(&it.files, &candidate)?;
     }
-    add_plan(&it.transfers, &mut candidate)?;
+    match part {
+        Some(part) => candidate.plan = part.plan.cloned(),
+        None => add_plan(&it.transfers, &mut candidate)?,
+    }
     candidate.remote_sockets = ports::used_elsewhere(&it.transfers, job);
     match of_target(it, &candidate, how) {
         // If the target lacks such a mount, a stub can take its place.
@@ -68,7 +115,8 @@ fn of_target(it: &HomeMoves, job: &Candidate, how: &LeaveHome) -> Result<(), Blo
     let (cordon, refuses_guests) = {
         let state = it.cluster.state();
         (
-            state.cordons.why(to).cloned(),
+            // The others of its group are waiting for a stopped job.
+            state.cordons.why(to).filter(|_| !job.record.is_held()).cloned(),
             state.refuses_guests(to) && job.record.disk_node() != Some(to),
         )
     };

@@ -1,11 +1,14 @@
 //! Handles the requests that move a job's home.
 
 use super::requests::{
-    BecomeHome, Belongings, CheckHome, CheckLeave, ConfirmHome, CopyFiles, GetHomeProgress,
-    GetSharing, HandOverResults, LeaveHome, MoveHome, OfferHome, PrepareHome,
+    BecomeHome, Belongings, CheckHome, CheckLeave, CheckTogether, ConfirmHome, CopyFiles,
+    GetHomeProgress, GetSharing, HandOverResults, LeaveHome, LeaveTogether, MoveHome, OfferGroup,
+    OfferHome, PrepareHome,
 };
-use super::{check, source, target, HomeMoves};
+use super::{check, group, source, target, HomeMoves};
+use crate::host::tasks;
 use crate::job_files::blocked::{refusal, Blocked};
+use crate::job_files::candidate::Candidate;
 use crate::job_files::ordinary::sharing::shared_directories;
 use crate::job_files::{arriving, carry};
 use crate::transfer::ports;
@@ -14,9 +17,18 @@ use std::sync::Arc;
 pub(super) fn register(handle: &Arc<HomeMoves>) {
     let handlers = &handle.cluster.handlers;
     handlers.add(handle, |it, how: MoveHome, _| {
-        Ok(source::relocate(it, &how).map_err(|stays| stays.of(how.job)))
+        Ok(group::relocate(it, &how).map_err(|stays| stays.of(how.job)))
     });
-    handlers.add(handle, |it, how: LeaveHome, _| Ok(source::leave(it, &how)));
+    handlers.add(handle, |it, how: LeaveHome, _| Ok(group::leave_with_companions(it, &how)));
+    handlers.add(handle, |it, LeaveTogether { jobs, how }, _| {
+        Ok(group::leave_together(it, &jobs, &how))
+    });
+    handlers.add(handle, |it, CheckTogether(LeaveTogether { jobs, how }), _| {
+        let describe = |job: Candidate| Ok((job.record.job, belongings(job)?));
+        let checked = group::check_together(it, &jobs, &how);
+        Ok(checked.and_then(|all| all.into_iter().map(describe).collect()))
+    });
+    handlers.add(handle, |_, _: OfferGroup, _| Ok(()));
     handlers.add(handle, |it, CheckLeave(how), _| Ok(check_leave(it, &how)));
     handlers.add(handle, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
     handlers.add(handle, |it, CheckHome { job, to, requester, reset_connections }, envelope| {
@@ -40,11 +52,22 @@ pub(super) fn register(handle: &Arc<HomeMoves>) {
     handlers.add(handle, |it, CopyFiles { job, ops }, envelope| {
         arriving::receive(&it.files, job, &ops, &envelope.blob).map_err(refusal)
     });
-    handlers.add(handle, |it, BecomeHome(record), _| target::become_home(it, &record));
+    handlers.add(handle, |it, BecomeHome(record), _| {
+        let next = target::become_home(it, &record)?;
+        if record.group.is_some() {
+            // It may be the last one, for which the others are waiting.
+            let it = it.clone();
+            tasks::spawn(move || group::reunion::tick(&it));
+        }
+        Ok(next)
+    });
 }
 
 fn check_leave(it: &HomeMoves, how: &LeaveHome) -> Result<Belongings, Blocked> {
-    let job = check::all(it, how)?;
+    belongings(group::check_with_companions(it, how)?)
+}
+
+fn belongings(job: Candidate) -> Result<Belongings, Blocked> {
     let ports = ports::summary(&ports::of_job(&job)?);
     Ok(Belongings { carries: job.plan.map(|plan| plan.summary()).unwrap_or_default(), ports })
 }

@@ -6,6 +6,7 @@
 //! its answer, even after a restart of either daemon.
 
 mod check;
+pub(crate) mod group;
 mod handlers;
 pub(crate) mod handover;
 pub(crate) mod pacing;
@@ -40,6 +41,7 @@ pub(crate) struct HomeMoves {
     departed: Mutex<HashMap<u32, settle::Departure>>,
     pacing: pacing::Pacing,
     returns: returns::State,
+    reunions: group::reunion::State,
 }
 
 impl HomeMoves {
@@ -56,6 +58,7 @@ impl HomeMoves {
             departed: Default::default(),
             pacing: Default::default(),
             returns: Default::default(),
+            reunions: Default::default(),
         });
         handlers::register(&handle);
         handover::target::register(&handle);

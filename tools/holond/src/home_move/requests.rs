@@ -64,6 +64,26 @@ impl From<MoveHome> for LeaveHome {
 pub(crate) struct CheckLeave(pub(crate) LeaveHome);
 request!(CheckLeave => Result<Belongings, Blocked>);
 
+/// Like [`LeaveHome`] and [`ConfirmHome`], for ordinary jobs that are to work in one copy of their
+/// files. The reply lacks those that have ended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaveTogether {
+    pub(crate) jobs: Vec<u32>,
+    /// It applies to each of them, whichever it names.
+    pub(crate) how: LeaveHome,
+}
+request!(LeaveTogether => Result<Vec<JobMoved>, Blocked>);
+
+/// Makes the checks of [`LeaveTogether`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CheckTogether(pub(crate) LeaveTogether);
+request!(CheckTogether => Result<Vec<(u32, Belongings)>, Blocked>);
+
+/// Asks whether the receiver can give jobs one copy. Release 0.3.0 does not know this.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct OfferGroup;
+request!(OfferGroup => ());
+
 /// What a job would take along, for display.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Belongings {

@@ -1,7 +1,7 @@
 //! Returns ordinary jobs to their disk nodes, and removes the files that none needs any more.
 
 use super::requests::MoveHome;
-use super::{source, HomeMoves};
+use super::{group, HomeMoves};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store::STATE_DIR;
 use crate::cluster::Cluster;
@@ -84,11 +84,13 @@ pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
         let name = cluster.node.config.name(disk);
         format!("job {job} cannot return to {name}: see `clusterctl job move {job} --to {name}`")
     };
-    away.into_iter().filter(|(job, ..)| stuck.contains(job)).map(describe).chain(kept).collect()
+    let stuck = away.into_iter().filter(|(job, ..)| stuck.contains(job)).map(describe);
+    stuck.chain(kept).chain(group::reunion::warnings(cluster)).collect()
 }
 
 /// Called once a second while the node has jobs or their records change. It may block.
 pub(crate) fn tick(it: &Arc<HomeMoves>) {
+    group::reunion::tick(it);
     start_returns(it);
     limit_waits(it);
     let generation = it.cluster.state().jobs.generation();
@@ -104,13 +106,16 @@ pub(crate) fn tick(it: &Arc<HomeMoves>) {
 }
 
 fn start_returns(it: &Arc<HomeMoves>) {
-    let due: HashMap<u32, u32> = {
+    let mut due: HashMap<u32, u32> = {
         let state = it.cluster.state();
         let is_open = |slot: &u32| state.up.contains(slot) && !state.cordons.has(*slot);
         let ours =
             state.jobs.all().filter(|job| job.home == it.node.own() && !job.state().is_over());
         ours.filter_map(|job| Some((job.job, job.disk_node().filter(is_open)?))).collect()
     };
+    // One member returns for its whole group. The reunion of a divided one has its own attempts.
+    let leads = |record: JobRecord| group::leader(it, &record) == record.job && !record.is_held();
+    due.retain(|job, _| it.cluster.job(*job).is_some_and(leads));
     let mut returns = it.returns.attempts.lock();
     returns.retain(|job, entry| entry.is_running || due.contains_key(job));
     // A command of `job exec` cannot move. Attempts would use up the patience of the job's stubs.
@@ -145,7 +150,8 @@ fn limit_waits(it: &HomeMoves) {
     let ours = it.cluster.state().jobs.alive_at(it.node.own());
     for record in ours.iter().filter(|it| it.is_carried_away()) {
         let is_member = record.disk_node().is_some_and(|slot| it.node.config.node(slot).is_some());
-        let failures = it.returns.attempts.lock().get(&record.job).map_or(0, |it| it.failures);
+        let leader = group::leader(it, record);
+        let failures = it.returns.attempts.lock().get(&leader).map_or(0, |it| it.failures);
         // This fails only if the job has just left or ended.
         let _ = device.set_stubs_wait(record.job, is_member && failures < PATIENT_FAILURES);
     }
@@ -153,7 +159,7 @@ fn limit_waits(it: &HomeMoves) {
 
 fn try_return(it: &HomeMoves, job: u32, to: u32) {
     let result =
-        source::relocate(it, &MoveHome { job, to, requester: ROOT, reset_connections: false });
+        group::relocate(it, &MoveHome { job, to, requester: ROOT, reset_connections: false });
     let is_carried = it.cluster.job(job).is_some_and(|record| record.is_carried_away());
     let mut returns = it.returns.attempts.lock();
     let (Some(last), Err(stays)) = (returns.remove(&job), result) else { return };

@@ -67,7 +67,9 @@ pub(crate) fn leave(it: &HomeMoves, how: &LeaveHome) -> Result<JobMoved, Blocked
         let candidate = crate::home_move::check::all(it, how)?;
         // A cancelled drain may have left this from an earlier move.
         it.departed.lock().remove(&job);
-        let attempt = Attempt { it, turn: &turn, job: &candidate, to, requester, goes_down };
+        let (turn, before_freeze) = (&turn, &|| Ok(()));
+        let attempt =
+            Attempt { it, turn, job: &candidate, to, requester, goes_down, before_freeze };
         let result = attempt.run(work);
         let _work = it.pacing.work(Duration::ZERO);
         attempts += 1;
@@ -116,7 +118,7 @@ pub(crate) fn confirm(it: &HomeMoves, job: u32) -> Result<(), Blocked> {
     require_moved(&settled, job)
 }
 
-fn require_moved(settled: &Settled, job: u32) -> Result<(), Blocked> {
+pub(super) fn require_moved(settled: &Settled, job: u32) -> Result<(), Blocked> {
     let why = match settled {
         Settled::Moved => return Ok(()),
         Settled::Stayed => "it has ended",
@@ -127,23 +129,25 @@ fn require_moved(settled: &Settled, job: u32) -> Result<(), Blocked> {
     Err(Blocked::new(Cause::Job, why).fix(format!("see `clusterctl job show {job}`")))
 }
 
-fn micros_since(began: Instant) -> u64 {
+pub(super) fn micros_since(began: Instant) -> u64 {
     u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX)
 }
 
-struct Attempt<'a> {
-    it: &'a HomeMoves,
-    turn: &'a Turn<'a>,
-    job: &'a Candidate,
-    to: u32,
-    requester: u32,
-    goes_down: bool,
+pub(super) struct Attempt<'a> {
+    pub(super) it: &'a HomeMoves,
+    pub(super) turn: &'a Turn<'a>,
+    pub(super) job: &'a Candidate,
+    pub(super) to: u32,
+    pub(super) requester: u32,
+    pub(super) goes_down: bool,
+    /// Called when the new home is ready.
+    pub(super) before_freeze: &'a (dyn Fn() -> Result<(), Blocked> + Sync),
 }
 
 impl Attempt<'_> {
     /// Returns the downtime in microseconds and the bytes that were copied. Whatever the result,
     /// the move has to be settled afterwards.
-    fn run(&self, work: Option<RwLockReadGuard<'_, ()>>) -> Result<(u64, u64), Blocked> {
+    pub(super) fn run(&self, work: Option<RwLockReadGuard<'_, ()>>) -> Result<(u64, u64), Blocked> {
         let Self { it, turn, job, to, requester, .. } = *self;
         let (number, name) = (job.record.job, it.node.config.name(to));
         let record = self.announce()?;
@@ -178,6 +182,7 @@ impl Attempt<'_> {
         // This keeps most of the writing out of the downtime.
         job.write_back();
         work.set(None);
+        (self.before_freeze)()?;
         if handover::applies_to(&record) {
             let progress = |text: String| turn.report(text);
             let mut handover = Handover::new(it, job, (to, requester), &progress)?;
@@ -230,7 +235,12 @@ impl Attempt<'_> {
     }
 
     fn wait_for_quiet(&self, copied_len: u64) -> Option<Quiet<'_>> {
-        let step = if copied_len > PATIENT_LEN_MAX { Duration::ZERO } else { STEP_TIME };
+        // The members of a group are stopped already.
+        let step = if copied_len > PATIENT_LEN_MAX || self.job.is_member {
+            Duration::ZERO
+        } else {
+            STEP_TIME
+        };
         // A job whose memory is still here at the deadline is lost. Had it stayed, it would have
         // slept with this node, or been terminated in an orderly way.
         let is_behind = || self.goes_down && self.job.device.counts().is_ok_and(|it| it.spaces > 0);
@@ -273,6 +283,7 @@ impl Attempt<'_> {
                 (record.moving_to, record.files) = (Some(self.to), before.files);
                 (record.both_fence, record.stays_away) = (both_fence, before.stays_away);
                 record.carried = moving::directories(self.job);
+                record.group.clone_from(&before.group);
             }
         };
         let record = cluster.change_job(before.job, mark).filter(is_same).ok_or_else(changed)?;
@@ -382,6 +393,6 @@ impl Attempt<'_> {
     }
 }
 
-fn changed() -> Blocked {
+pub(super) fn changed() -> Blocked {
     Blocked::new(Cause::Change, "its processes keep changing").fix("try again")
 }

@@ -45,7 +45,7 @@ pub(super) fn consider(it: &HomeMoves, offer: &OfferHome) -> Result<()> {
     ensure!(it.node.device.is_some(), "{}", it.node.module_problem);
     ensure!(!systemd::shutdown_has_begun(), "it is shutting down");
     // The sender may not have heard of the cordon yet.
-    ensure!(!it.cluster.state().cordons.has(it.node.own()), "it is cordoned");
+    ensure!(!it.cluster.state().cordons.has(it.node.own()) || record.is_held(), "it is cordoned");
     if let Some(why) = record.account.stranger(&it.node.config.name(record.home), it.node.name()) {
         bail!(why);
     }

@@ -55,6 +55,10 @@ impl Place {
     }
 
     pub(crate) fn parent_of(node: &Node, record: &JobRecord) -> PathBuf {
+        // The last member of a group can go on to a third node, whose release may know no groups.
+        if let Some(group) = record.group.as_ref().filter(|it| it.opposite(node.own()).is_some()) {
+            return node.state_dir.join(DIR).join(&group.id);
+        }
         // Job numbers are reused.
         let started: String = record.started.chars().filter(char::is_ascii_digit).collect();
         let top = record.account.tenant_disk().unwrap_or_else(|| node.state_dir.join(DIR));

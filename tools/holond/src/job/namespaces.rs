@@ -21,7 +21,8 @@ use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{Context, Result};
 use holon_api::{ApiError, Code};
 use holon_uapi::proc::{
-    JOB_ADDRESS, JOB_ARRIVING, JOB_BALANCE, JOB_DISPLACED, JOB_PLACE, JOB_PORTABLE, JOB_TANDEM,
+    JOB_ADDRESS, JOB_ARRIVING, JOB_BALANCE, JOB_DISPLACED, JOB_PLACE, JOB_PORTABLE, JOB_REJOINING,
+    JOB_TANDEM,
 };
 use nix::errno::Errno;
 use sched_migrate::Step;
@@ -269,6 +270,7 @@ pub(crate) fn register(
         (JOB_PLACE, may_spread && !jobs.node.config.place.is_empty()),
         (JOB_BALANCE, may_spread && record.balance),
         (JOB_ARRIVING, is_arriving || awaits_restore),
+        (JOB_REJOINING, is_arriving && record.is_held()),
         (JOB_ADDRESS, !record.addresses.is_empty()),
         (JOB_PORTABLE, has_copies),
         (JOB_TANDEM, record.checkpoints.tandem),

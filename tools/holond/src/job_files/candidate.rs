@@ -9,6 +9,7 @@ use crate::host::mounts::NfsMount;
 use crate::init::portable::below;
 use crate::job::init_handle::InitHandle;
 use crate::kernel::{relocation, Device};
+use holon_uapi::proc::CAUSE_IN_GROUP;
 use std::collections::HashSet;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
@@ -32,6 +33,11 @@ pub(crate) struct Candidate {
     pub(crate) written_elsewhere: Vec<PathBuf>,
     /// The result of [`super::ordinary::writers::written_by`], likewise.
     pub(crate) written: Vec<PathBuf>,
+    /// The other members of its group, if it stands for the files of all. Their processes then
+    /// count as its own.
+    pub(crate) companions: Vec<Candidate>,
+    /// Whether it moves with a group, so that another candidate stands for its files.
+    pub(crate) is_member: bool,
 }
 
 impl Candidate {
@@ -42,7 +48,8 @@ impl Candidate {
 
     /// What the module is told about a move of its home.
     pub(crate) fn cause(&self) -> u32 {
-        relocation::cause(self.record.copies_files(), self.record.reset_connections)
+        let cause = relocation::cause(self.record.copies_files(), self.record.reset_connections);
+        cause | if self.is_member { CAUSE_IN_GROUP } else { 0 }
     }
 
     /// The links in `/proc` to the files and directories that the job's processes use.
@@ -71,10 +78,18 @@ impl Candidate {
     }
 
     /// The host PIDs of its processes on this node, without the init.
-    pub(super) fn pids(&self) -> Result<impl Iterator<Item = i32> + '_, Blocked> {
-        let all = cgroup::processes(self.init.instance)
-            .map_err(|error| Blocked::new(Cause::Job, error))?;
-        Ok(all.into_iter().filter(|pid| *pid != self.init.pid))
+    pub(crate) fn pids(&self) -> Result<impl Iterator<Item = i32> + '_, Blocked> {
+        let mut all = Vec::new();
+        for Self { init, .. } in self.with_companions() {
+            let own =
+                cgroup::processes(init.instance).map_err(|it| Blocked::new(Cause::Job, it))?;
+            all.extend(own.into_iter().filter(|pid| *pid != init.pid));
+        }
+        Ok(all.into_iter())
+    }
+
+    pub(super) fn with_companions(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.companions)
     }
 
     /// The directories that it carries, or is about to.

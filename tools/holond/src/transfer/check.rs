@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 /// Why the home of a job with a mounted workspace does not move.
 pub(crate) const HAS_WORKSPACE: &str = "it was started with --via, but without --portable";
 /// How long a blocker that usually passes, such as a lock, is waited for, and the pause in between.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 /// The same for the migration of one of the job's processes, which the balancer may have begun.
 /// Any other gets overtime while it advances.
@@ -38,6 +38,11 @@ pub(crate) fn for_checkpoint(
     reset_connections: bool,
 ) -> Result<Candidate, Blocked> {
     let mut candidate = of_job(it, job, true)?;
+    // A restore would give it other files than those of its group.
+    if candidate.record.group.is_some() {
+        let why = "it has left its node together with jobs that share its files";
+        return Err(Blocked::new(Cause::Job, why).fix("try again when it has returned"));
+    }
     candidate.record.reset_connections |= reset_connections;
     of_processes(it, &candidate, requester)?;
     add_plan(it, &mut candidate)?;
@@ -48,7 +53,7 @@ pub(crate) fn for_checkpoint(
 /// inspected them yet.
 pub(crate) fn add_plan(it: &Transfers, job: &mut Candidate) -> Result<(), Blocked> {
     if job.record.files == Location::Leaving {
-        job.written_elsewhere = writers::written_elsewhere(&it.files, job.record.job);
+        job.written_elsewhere = writers::written_elsewhere(&it.files, job);
         job.written = writers::written_by(&it.files, job);
         job.plan = Some(plan::make(job, None)?);
     }
@@ -119,6 +124,8 @@ fn of_record(it: &Transfers, job: u32, takes_files: bool) -> Result<Candidate, B
         remote_sockets: HashSet::new(),
         written_elsewhere: Vec::new(),
         written: Vec::new(),
+        companions: Vec::new(),
+        is_member: false,
     })
 }
 

@@ -41,14 +41,15 @@ const DAEMON: &[(&str, &str)] = &[
     ),
     (
         "drain/",
-        "operation evacuate procedure force results run loans homes plan cpus attempts observer \
-         quorum overtime",
+        "operation evacuate procedure force results run loans homes groups plan cpus attempts \
+         observer quorum overtime",
     ),
     ("cpu/", "check leave hide need code requests lanes"),
     ("lending/", "lender borrower"),
     ("lending/lender/", "serve hosted tenant"),
     ("lending/borrower/", "requests steps depart close state incoming"),
-    ("home_move/", "handlers returns source check pacing settle target requests handover"),
+    ("home_move/", "handlers returns group source check pacing settle target requests handover"),
+    ("home_move/group/", "reunion procedure checks stop"),
     ("home_move/handover/", "source target"),
     ("checkpoint/", "export replicas save restore sections"),
     (

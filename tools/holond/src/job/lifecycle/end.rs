@@ -425,6 +425,10 @@ pub(crate) fn signal(jobs: &Jobs, job: u32, signal: i32) -> anyhow::Result<bool>
     let Some(init) = jobs.inits.get(job) else {
         return Ok(false);
     };
+    // It continues with its group. Until then, it would write to other files than the rest.
+    if signal == libc::SIGCONT && jobs.cluster.job(job).is_some_and(|it| it.is_held()) {
+        return Ok(true);
+    }
     match init.call(&InitRequest::Signal { pid: -1, signal }, &[], jobs.node.time(QUERY_TIME))? {
         InitReply::Failed { errno: libc::ESRCH, .. } => Ok(false),
         InitReply::Failed { errno, .. } => {

@@ -218,6 +218,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         has_terminal: spec.detach && spec.terminal.is_some(),
         files: if spec.portable { Location::Portable } else { Location::Local },
         carried: Vec::new(),
+        group: None,
         addresses: spec.addresses.clone(),
         hostname: None,
         moves: 0,

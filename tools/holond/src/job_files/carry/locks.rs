@@ -157,9 +157,12 @@ pub(super) fn take_over(it: &JobFiles, record: &JobRecord) {
     take_missing(it, record, it.carried.locks.0.lock().entry(record.job).or_default(), true);
 }
 
-/// Makes way for a job that is about to take its locks itself.
+/// Makes way for a job that is about to take its locks itself. A group has one list of locks.
 pub(super) fn release(it: &JobFiles, job: u32) {
-    it.carried.locks.0.lock().remove(&job);
+    let group = it.cluster.job(job).and_then(|record| record.group);
+    let members = group.map_or_else(Vec::new, |group| it.cluster.state().jobs.members(&group.id));
+    let is_kept = |other: &u32| *other != job && members.iter().all(|it| it.job != *other);
+    it.carried.locks.0.lock().retain(|other, _| is_kept(other));
 }
 
 /// Takes or releases a job's locks according to its record.

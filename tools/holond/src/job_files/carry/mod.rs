@@ -15,6 +15,7 @@ mod replaced;
 pub(crate) mod restore;
 mod results;
 pub(crate) mod save;
+mod shared;
 mod survey;
 mod untrusted;
 mod update;
@@ -23,6 +24,7 @@ mod write_back_tests;
 
 pub(crate) use replaced::{kept_lock, kept_store};
 pub(crate) use results::{hand_over_results, kept_results, tick};
+pub(crate) use shared::cede;
 pub(crate) use survey::check_encryption;
 
 use super::copy::walk::Tree;
@@ -51,6 +53,8 @@ pub(crate) struct State {
     /// Stands in for the record of the lost run's writes.
     #[cfg(test)]
     fixed_writes: Mutex<Option<crate::job::writes::Writes>>,
+    /// Held while members of a group give up their shares in its copy.
+    ceding: Mutex<()>,
     claimed: Mutex<HashSet<u32>>,
     released: Condvar,
 }

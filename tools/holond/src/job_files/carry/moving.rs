@@ -7,7 +7,7 @@ use super::destination::Purpose;
 use super::feed::{Feed, Rejected};
 use super::original::{self, Original};
 use super::survey::{self, Pass};
-use super::{empty_tree, locks, lost, remove, replaced};
+use super::{empty_tree, locks, lost, remove, replaced, shared};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::JobRecord;
 use crate::init::carried::CarriedMount;
@@ -54,7 +54,8 @@ impl<'a> Departure<'a> {
             let tree = survey::tree(it, job, carried)?;
             Ok((carried.clone(), Feed::open(it, (record, index), tree, to, Purpose::Arrival)?))
         };
-        let all = record.carried.iter().enumerate().filter(|_| record.copies_files());
+        let is_sent = record.copies_files() && !job.is_member;
+        let all = record.carried.iter().enumerate().filter(|_| is_sent);
         let feeds = all.map(open).collect::<Result<_>>().map_err(blocked)?;
         let mut this = Self { it, job, to, feeds, progress, copied_bytes: Cell::new(0) };
         for _ in 0..PASSES_MAX {
@@ -73,6 +74,9 @@ impl<'a> Departure<'a> {
 
     /// Completes the copies while the job is frozen, and notes how it leaves the originals.
     pub(crate) fn finish(&mut self) -> Result<(), Blocked> {
+        if self.job.is_member {
+            return Ok(());
+        }
         let names = self.job.shared_names()?;
         self.pass(true)?;
         names.check()?;
@@ -150,7 +154,8 @@ pub(crate) fn sync_originals(it: &JobFiles, record: &JobRecord) {
 
 /// Notes that a job goes on in this node's originals, after a return or a failed move.
 pub(crate) fn resume_originals(it: &JobFiles, record: &JobRecord) {
-    for index in originals(record) {
+    // The baseline of a group is needed for as long as any member is away.
+    for index in originals(record).filter(|_| record.group.is_none()) {
         locks::release(it, record.job);
         if let Err(error) = Place::of(&it.node, record, index).note_use() {
             log::warn!("job {}: {error:#}", record.job);
@@ -185,6 +190,11 @@ pub(crate) fn prepare(it: &JobFiles, record: &JobRecord) -> Result<Vec<CarriedMo
     for (index, carried) in record.carried.iter().enumerate().filter(|_| record.copies_files()) {
         let place = Place::of(&it.node, record, index);
         it.carried.destinations.close(record.job, index);
+        if record.group.is_some() && record.uses_home_disk() {
+            shared::prepare(it, record, index)?;
+            mounts.push(mount(&it.node, record, index, true));
+            continue;
+        }
         remove(&place.copy())?;
         let log = |why: &anyhow::Error| {
             log::info!("job {} gets a copy of {}: {why:#}", record.job, carried.path().display());

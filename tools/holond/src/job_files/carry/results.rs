@@ -5,8 +5,9 @@
 use super::destination::{GetChanges, OpenDirectory, Purpose};
 use super::feed::{Feed, Rejected};
 use super::original::Original;
-use super::{ancestor, locks, lost, remove_logged, replaced};
+use super::{ancestor, locks, lost, remove_logged, replaced, shared};
 use crate::cluster::record::carried::Carried;
+use crate::cluster::record::group::Group;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::table::store;
@@ -83,11 +84,20 @@ pub(super) fn update(
     index: usize,
     change: impl FnOnce(&mut Carried),
 ) -> Result<()> {
+    update_all(it, record, |all| all.get_mut(index).map_or((), change))
+}
+
+/// The same for all of its directories at once.
+pub(super) fn update_all(
+    it: &JobFiles,
+    record: &JobRecord,
+    change: impl FnOnce(&mut [Carried]),
+) -> Result<()> {
     let changed = {
         let jobs = &mut it.cluster.state().jobs;
         let is_same = jobs.get(record.job).is_some_and(|now| now.restarts() == record.restarts());
         ensure!(is_same, "the job has been restored meanwhile");
-        jobs.change(record.job, |now| now.carried.get_mut(index).map_or((), change))
+        jobs.change(record.job, |now| change(&mut now.carried))
     };
     store::commit(&it.cluster).context("cannot write the job table")?;
     let request = UpdateJobs { records: changed.into_iter().collect() };
@@ -97,7 +107,11 @@ pub(super) fn update(
     Ok(())
 }
 
+/// The directories whose copies are here, unless other jobs have a share in them.
 fn held(it: &JobFiles, record: &JobRecord) -> Vec<usize> {
+    if !shared::others(it, record).is_empty() {
+        return Vec::new();
+    }
     let is_here = |index: &usize| record.carried[*index].copy_on == Some(it.node.own());
     (0..record.carried.len()).filter(is_here).collect()
 }
@@ -126,6 +140,7 @@ fn deliver(
 /// Moves the results that this node keeps for an ended job to the node in slot `to`.
 pub(crate) fn hand_over_results(it: &JobFiles, job: u32, to: u32) -> Result<()> {
     let _claim = it.carried.claim(job);
+    shared::cede_around(it, job, None);
     let Some(record) = it.cluster.job(job).filter(has_ended) else { return Ok(()) };
     held(it, &record)
         .into_iter()
@@ -149,6 +164,7 @@ fn due(it: &JobFiles, record: &JobRecord) -> Vec<(usize, u32)> {
 
 /// Writes back what is due. The caller has the job's claim, and the job has no processes.
 fn attempt(it: &JobFiles, job: u32) {
+    shared::cede_around(it, job, Some(job));
     let Some(record) = it.cluster.job(job) else { return };
     // The record has the error.
     let _ = write_back(it, &record, &due(it, &record), false);
@@ -157,6 +173,7 @@ fn attempt(it: &JobFiles, job: u32) {
 /// Handles [`super::fetch::RetryWriteBack`].
 pub(super) fn retry(it: &JobFiles, job: u32) -> Result<Option<String>> {
     let _claim = it.carried.claim(job);
+    shared::cede_around(it, job, None);
     let record = it.cluster.job(job).context("the record of the job has expired")?;
     ensure!(has_ended(&record), "the job has not ended");
     let mut all = Vec::new();
@@ -241,6 +258,7 @@ pub(crate) fn tick(it: &Arc<JobFiles>) {
         }
     }
     for entry in fs::read_dir(it.node.state_dir.join(DIR)).into_iter().flatten().flatten() {
+        entry.file_name().to_str().filter(|it| Group::is_id(it)).inspect(|id| shared::tidy(it, id));
         let job = entry.file_name().to_str().and_then(|it| it.split_once('-')?.0.parse().ok());
         job.into_iter().for_each(|job| forward_ancestors(it, job));
         if let Some(claim) = job.and_then(|job| it.carried.try_claim(job)) {

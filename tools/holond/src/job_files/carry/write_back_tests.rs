@@ -2,6 +2,7 @@
 
 mod merging;
 mod released;
+mod shared;
 
 use super::baseline::Baseline;
 use super::destination::Purpose;

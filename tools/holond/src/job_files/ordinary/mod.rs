@@ -6,6 +6,7 @@
 
 pub(crate) mod objects;
 pub(crate) mod plan;
+pub(crate) mod rivals;
 mod selection;
 pub(crate) mod sharing;
 #[cfg(test)]

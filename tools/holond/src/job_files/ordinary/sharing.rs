@@ -73,6 +73,16 @@ pub(crate) fn shared_directories(jobs: &Jobs) -> BTreeMap<u32, Shared> {
     compare(&ours.iter().filter_map(|it| footprint(jobs, it, &nfs)).collect::<Vec<_>>())
 }
 
+/// The jobs that are linked to one by what they share, directly or not, and that one itself.
+pub(crate) fn group_of(all: &BTreeMap<u32, Shared>, job: u32) -> Vec<u32> {
+    let (mut found, mut todo) = (BTreeSet::from([job]), vec![job]);
+    while let Some(next) = todo.pop() {
+        let others = all.get(&next).into_iter().flat_map(|it| &it.others);
+        todo.extend(others.filter(|other| found.insert(**other)));
+    }
+    found.into_iter().collect()
+}
+
 fn footprint(jobs: &Jobs, record: &JobRecord, nfs: &[PathBuf]) -> Option<Footprint> {
     let (init, account) = (jobs.inits.get(record.job)?, &record.account);
     let mut pids = cgroup::processes(init.instance).unwrap_or_default();
@@ -229,6 +239,13 @@ mod tests {
         assert!(compare(&[writing(4, &["own.out"]), reader(6)]).is_empty(), "a finished input");
         let watcher = Footprint { job: 5, open: ["/home/anna/in".into()].into(), ..reader(0) };
         assert_eq!(compare(&[writing(4, &["in/task"]), watcher]).len(), 2);
+    }
+
+    #[test]
+    fn a_group_has_the_jobs_that_are_linked_through_others() {
+        let files = [&["a"][..], &["b"], &["a", "b"], &["c"], &["c"], &["d"]];
+        let all = compare(&Vec::from_iter((1..).zip(files).map(|(job, it)| writing(job, it))));
+        assert_eq!([1, 5, 6].map(|job| group_of(&all, job)), [vec![1, 2, 3], vec![4, 5], vec![6]]);
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Reads from `/proc` which files a job uses.
 
 use crate::cluster::record::log_path;
-use crate::host::cgroup;
 use crate::host::tty::is_master;
 use crate::job_files::candidate::Candidate;
 use crate::job_files::links::is_deleted;
@@ -55,14 +54,15 @@ pub(super) struct Usage {
 impl Usage {
     pub(super) fn of(job: &Candidate) -> Result<Self> {
         let started: jiff::Timestamp = job.record.started.parse().context("its start time")?;
-        let mut pids = cgroup::processes(job.init.instance)?;
-        pids.retain(|pid| *pid != job.init.pid);
+        let pids = job.pids().map_err(|it| it.error)?.collect();
         let mut usage = Self {
             searched: stubs::searched(job),
             started: (started.as_second(), started.subsec_nanosecond().into()),
             ..Self::of_processes(pids)
         };
-        usage.open.remove(&log_path(job.record.job));
+        for member in job.with_companions() {
+            usage.open.remove(&log_path(member.record.job));
+        }
         if usage.open.keys().any(|path| is_master(path)) {
             let home = Path::new(&job.record.account.home);
             usage.named.extend(SESSION_FILES.map(|name| home.join(name)));

@@ -18,25 +18,32 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Asks which files the sender's ordinary jobs, except one, have open for writing on the receiver.
+/// Asks which files the sender's ordinary jobs, except some, have open for writing on the receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ListWrittenFiles {
     except: u32,
+    /// The other jobs of its group. Release 0.3.0 ignores this.
+    #[serde(default)]
+    companions: Vec<u32>,
 }
 request!(ListWrittenFiles => Vec<Arg>);
 
 /// Registers the request handler of this module.
 pub(crate) fn register(handle: &Arc<JobFiles>) {
-    handle.cluster.handlers.add(handle, |it, ListWrittenFiles { except }, envelope| {
-        Ok(written_by_guests(it, envelope.from, except))
-    });
+    handle.cluster.handlers.add(
+        handle,
+        |it, ListWrittenFiles { except, mut companions }, envelope| {
+            companions.push(except);
+            Ok(written_by_guests(it, envelope.from, &companions))
+        },
+    );
 }
 
 /// A guest has the same paths as on its home.
-fn written_by_guests(it: &JobFiles, home: u32, except: u32) -> Vec<Arg> {
+fn written_by_guests(it: &JobFiles, home: u32, except: &[u32]) -> Vec<Arg> {
     let mut jobs = it.jobs.inits.jobs();
     jobs.retain(|job| {
-        *job != except
+        !except.contains(job)
             && it.cluster.job(*job).is_some_and(|it| it.home == home && it.uses_home_disk())
     });
     let inits = jobs.into_iter().filter_map(|job| it.jobs.inits.get(job));
@@ -48,13 +55,15 @@ fn written_by_guests(it: &JobFiles, home: u32, except: u32) -> Vec<Arg> {
 
 /// The files of this node that other jobs are writing from other nodes. No process has them open
 /// here. A node that does not reply adds none; that of release 0.2.0 does not know the request.
-pub(crate) fn written_elsewhere(it: &JobFiles, job: u32) -> Vec<PathBuf> {
+pub(crate) fn written_elsewhere(it: &JobFiles, job: &Candidate) -> Vec<PathBuf> {
+    let (except, companions) = (job.record.job, job.companions.iter().map(|it| it.record.job));
+    let request = ListWrittenFiles { except, companions: companions.collect() };
     let mut known = it.node.device.iter().flat_map(|it| it.processes()).flatten();
-    if !known.any(|it| it.job != job && it.role == ROLE_SURROGATE) {
+    if !known.any(|it| it.job != except && it.role == ROLE_SURROGATE) {
         return Vec::new();
     }
     let peers: Vec<u32> = it.cluster.state().up.iter().copied().collect();
-    let replies = it.cluster.call_each(&peers, &ListWrittenFiles { except: job }, ACTION_TIME);
+    let replies = it.cluster.call_each(&peers, &request, ACTION_TIME);
     let paths = replies.into_iter().filter_map(|(_, reply)| reply.ok()).flatten();
     paths.map(|path| path_of(&path).to_owned()).collect()
 }
@@ -67,7 +76,8 @@ pub(super) fn written_by_others(
     let pid_of = |path: PathBuf| path.file_name()?.to_str()?.parse::<i32>().ok();
     // In this order, a process that the job starts meanwhile does not count as another's.
     let all: Vec<i32> = entries(Path::new("/proc")).filter_map(pid_of).collect();
-    let mut own: BTreeSet<i32> = cgroup::processes(job.init.instance)?.into_iter().collect();
+    let mut own: BTreeSet<i32> = job.pids().map_err(|it| it.error)?.collect();
+    own.extend(job.with_companions().map(|it| it.init.pid));
     own.insert(std::process::id().cast_signed());
     let is_inside = |path: &PathBuf| directories.iter().any(|top| path.starts_with(top));
     let written = |link: PathBuf| {
@@ -87,7 +97,8 @@ pub(super) fn written_by_others(
 pub(crate) fn written_by(it: &JobFiles, job: &Candidate) -> Vec<PathBuf> {
     /// Each costs a lookup in every plan.
     const COUNT_MAX: usize = 2000;
-    let mut all = it.jobs.writes.written(&job.record);
+    let written = job.with_companions().flat_map(|one| it.jobs.writes.written(&one.record));
+    let mut all: Vec<_> = written.collect();
     all.sort_by_key(|(_, time)| std::cmp::Reverse(*time));
     all.into_iter().take(COUNT_MAX).map(|(path, _)| path).collect()
 }

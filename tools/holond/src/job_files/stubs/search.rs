@@ -1,7 +1,7 @@
 //! Finds the directories in which a job's programs look for files that are usually not there. If
 //! such a directory were a stub, starting any command or Python interpreter would wait.
 
-use crate::host::{cgroup, rights};
+use crate::host::rights;
 use crate::job_files::candidate::Candidate;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -27,8 +27,7 @@ const DIRECTORIES_MAX: usize = 256;
 
 /// Those that exist for an ordinary job, and their ancestors. The paths are canonical and sorted.
 pub(crate) fn searched(job: &Candidate) -> Vec<PathBuf> {
-    let pids = cgroup::processes(job.init.instance).unwrap_or_default();
-    let programs = pids.into_iter().filter(|pid| *pid != job.init.pid);
+    let programs = job.pids().into_iter().flatten();
     let environments = programs.flat_map(|pid| fs::read(format!("/proc/{pid}/environ")));
     let named: BTreeSet<_> = environments.flat_map(|it| named_in(&it)).collect();
     let account = &job.record.account;
