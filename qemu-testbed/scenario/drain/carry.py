@@ -257,7 +257,9 @@ def divided() -> None:
         shell = sh("pgrep -f '^sh -c exec 3>gone'")
         with Path(f"/proc/{shell}/fd/3").open("w"):
             refused(f"cannot leave together: job {jobs[0]}: ")
-        same([(show(job)["home"], show(job)["moves"]) for job in jobs], [("node1", 0), ("node1", 2)])
+        same(
+            [(show(job)["home"], show(job)["moves"]) for job in jobs], [("node1", 0), ("node1", 2)]
+        )
         for job in jobs:
             works(job)
         for job in jobs:
@@ -276,7 +278,10 @@ def leave_sweep() -> None:
     here = Path(__file__).parent
     as_user(f"mkdir {WORK} && cp {here}/run.sh {here}/run.py {WORK} && echo 1 >{WORK}/counter")
     create = "pragma journal_mode = wal; create table runs (number)"
-    as_user(f"python3 -S -c \"import sqlite3; sqlite3.connect('table.db').executescript('{create}')\"", WORK)
+    as_user(
+        f"python3 -S -c \"import sqlite3; sqlite3.connect('table.db').executescript('{create}')\"",
+        WORK,
+    )
     commands = ["bash run.sh a", "bash run.sh b", "python3 -S run.py c", "python3 -S run.py d"]
     jobs = [int(as_user(f"clusterctl run -d -- {command}", WORK)) for command in commands]
     for job in jobs:

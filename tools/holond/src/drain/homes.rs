@@ -480,7 +480,7 @@ pub(super) fn wait_for_others(
         let is_drained = cluster.state().cordons.is_drained(cluster.node.own());
         let busy = ours.iter().find_map(|it| match it.state() {
             _ if it.moving_to.is_some() => Some((it.job, "whose home is already moving")),
-            _ if it.is_held() => Some((it.job, "which is stopped until its group is on one node")),
+            _ if it.awaits_group() => Some((it.job, "until its group is on one node")),
             // It either runs soon, or is handed back, because a drain ends its back-off.
             JobState::Starting if it.is_service() && is_drained => {
                 Some((it.job, "which is starting or stopping"))

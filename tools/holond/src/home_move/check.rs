@@ -32,9 +32,7 @@ pub(super) fn has_companions(it: &HomeMoves, record: &JobRecord) -> bool {
     let counts = |other: &JobRecord| {
         other.job != record.job && (other.has_copies() || !other.state().is_over())
     };
-    record.is_held()
-        || record.uses_home_disk()
-        || it.cluster.state().jobs.members(&group.id).iter().any(counts)
+    record.awaits_group() || it.cluster.state().jobs.members(&group.id).iter().any(counts)
 }
 
 /// The refusal to move a member without the others, or to a third node.

@@ -54,6 +54,11 @@ impl JobRecord {
     pub(crate) fn is_held(&self) -> bool {
         self.group.as_ref().is_some_and(|it| it.held.is_some())
     }
+
+    /// Whether it has not gone on since its group has moved, or has tried to.
+    pub(crate) fn awaits_group(&self) -> bool {
+        self.is_held() || self.group.is_some() && self.uses_home_disk()
+    }
 }
 
 #[cfg(test)]

@@ -144,7 +144,7 @@ impl Party<'_> {
     /// after it. No job is therefore stopped before all are ready, and an error keeps the rest here.
     fn run_from(&self, index: usize) -> Result<(), Blocked> {
         let Some(job) = self.checked.members.get(index) else { return self.copy_and_stop() };
-        let (number, LeaveHome { to, requester, goes_down, .. }) = (job.record.job, *self.how);
+        let (number, &LeaveHome { to, requester, goes_down, .. }) = (job.record.job, self.how);
         if job.record.is_held() {
             reunion::unpin(self.it, number);
         }

@@ -71,7 +71,7 @@ fn standing_on(cluster: &Cluster, id: &str, own: u32) -> Standing {
 /// The members that run here and have not gone on since a move.
 fn waiting(it: &HomeMoves, id: &str) -> Vec<JobRecord> {
     let mut all = here(it, id);
-    all.retain(|member| member.is_held() || member.uses_home_disk());
+    all.retain(JobRecord::awaits_group);
     all
 }
 
@@ -123,7 +123,7 @@ fn release(it: &HomeMoves, member: &JobRecord) {
 /// Looks after the groups whose members wait here, and that no thread is moving. It may block.
 pub(crate) fn tick(it: &Arc<HomeMoves>) {
     let mut ours = it.cluster.state().jobs.alive_at(it.node.own());
-    ours.retain(|record| record.is_held() || record.uses_home_disk());
+    ours.retain(JobRecord::awaits_group);
     let groups = ours.into_iter().filter_map(|record| record.group);
     let groups: BTreeMap<String, Group> = groups.map(|group| (group.id.clone(), group)).collect();
     it.reunions.0.lock().retain(|id, next| next.is_none() || groups.contains_key(id));
