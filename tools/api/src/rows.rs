@@ -196,6 +196,12 @@ pub struct JobRow {
     /// The directories that move with it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub carried: Vec<CarriedRow>,
+    /// The software and data that it was given read-only, for its user and root.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub read_only: Vec<String>,
+    /// Paths of its first home that it needs or has looked for, but lacks; for its user and root.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unavailable: Vec<String>,
     /// Its own IP addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<ipnet::IpNet>,
@@ -223,6 +229,9 @@ pub struct JobRow {
     /// Why its periodic checkpoints do not protect it from the loss of a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unprotected: Option<String>,
+    /// Why the node with its replica could not restore it, for its user and root.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_obstacle: Option<String>,
     /// Set while one of its threads waits for a node with a certain CPU feature.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for_cpu: Option<String>,
@@ -254,6 +263,12 @@ pub struct JobRow {
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// The warning for the paths in [`JobRow::unavailable`].
+pub fn unavailable(paths: &[String]) -> Option<String> {
+    let advice = "start it with `--carry` for each such directory that it needs";
+    (!paths.is_empty()).then(|| format!("it was not given {}; {advice}", paths.join(", ")))
 }
 
 /// A directory that a job carries.

@@ -198,6 +198,7 @@ fn checkpoints(row: &JobRow) -> String {
             format!("  checkpoints have been failing for {}{why}\n", text::period(it.age_ms))
         }),
         row.unprotected.as_ref().map(|why| format!("  unprotected: {why}\n")),
+        row.restore_obstacle.as_ref().map(|why| format!("  cannot be restored on {why}\n")),
     ];
     lines.into_iter().flatten().collect()
 }
@@ -254,6 +255,8 @@ pub(crate) fn job(row: &JobRow, processes_of: &[ProcessRow], room: Room) -> Stri
     }
     out += &checkpoints(row);
     out.extend(row.carried.iter().map(|it| carried(row, it)));
+    out.extend(row.read_only.iter().map(|path| format!("  reads {path}\n")));
+    out.extend(holon_api::rows::unavailable(&row.unavailable).map(|text| format!("  {text}\n")));
     let memory = row.resources.memory_bytes.map(|bytes| format!("{} of memory", size(bytes)));
     let cpus = row.resources.cpu_percent.map(|it| format!("{} CPUs", f64::from(it) / 100.0));
     let limits: Vec<String> = memory.into_iter().chain(cpus).collect();

@@ -1,9 +1,10 @@
-//! Makes `run --checkpoint-every` wait until the job can survive the loss of its home.
+//! Warns of what a new portable job lacks, and makes `run --checkpoint-every` wait until the job
+//! can survive the loss of its home.
 
 use crate::args::Args;
 use crate::{client, job, output};
 use holon_api::request::{CheckpointRequest, Request};
-use holon_api::rows::JobRow;
+use holon_api::rows::{unavailable, JobRow};
 use holon_api::ApiError;
 use std::time::Duration;
 
@@ -21,6 +22,20 @@ pub(crate) fn wait(args: &Args, job: u32) {
     }
 }
 
+/// Names the files that a new job was not given, as far as that is known by now.
+pub(crate) fn warn_of_files(args: &Args, job: u32) {
+    if let Some(text) = job::row(args, job, "find").ok().and_then(|it| unavailable(&it.unavailable))
+    {
+        output::note(&format!("clusterctl: job {job} has started, but {text}"));
+    }
+}
+
+/// Why a job is unprotected. The answer of its replica's node is the more specific one.
+fn reason(row: JobRow) -> Option<String> {
+    let obstacle = row.restore_obstacle.map(|why| format!("it cannot be restored on {why}"));
+    row.unprotected.map(|why| obstacle.unwrap_or(why))
+}
+
 fn problem(
     mut store: impl FnMut() -> Result<(), ApiError>,
     row: impl Fn() -> Option<JobRow>,
@@ -30,12 +45,12 @@ fn problem(
     for _ in 0..ATTEMPTS_MAX {
         match store() {
             // The record on this node may lag behind that of the home.
-            Ok(()) => return row().filter(|it| it.checkpoint.is_some())?.unprotected,
+            Ok(()) => return reason(row().filter(|it| it.checkpoint.is_some())?),
             Err(error) => why = Some(error.why),
         }
         std::thread::sleep(pause);
         if let Some(row) = row().filter(|it| it.checkpoint.is_some() || it.state == "ended") {
-            return row.unprotected;
+            return reason(row);
         }
     }
     why

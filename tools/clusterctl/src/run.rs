@@ -92,6 +92,7 @@ fn attend(
 ) -> Result<u8, ApiError> {
     let failed = |error: ApiError| error.with_code(Code::RunFailed);
     let is_saved = spec.checkpoint_every_ms.is_some();
+    let is_portable = (is_saved || spec.portable) && spec.service.is_none();
     let mut client = Client::start(args, run, spec, &wanted, within).map_err(failed)?;
     loop {
         let end = client.take_output();
@@ -127,6 +128,9 @@ fn attend(
                     output::print(&format!("{job}\n"))?;
                     if is_saved {
                         protect::wait(args, job);
+                    }
+                    if is_portable {
+                        protect::warn_of_files(args, job);
                     }
                     Ok(0)
                 }

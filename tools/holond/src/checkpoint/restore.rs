@@ -21,6 +21,7 @@ use crate::init::proto::{Arrival, Portable, View};
 use crate::job::init_handle::InitHandle;
 use crate::job::lifecycle::{adopt, end, logout, start};
 use crate::job::{inits, namespaces, stdio};
+use crate::job_files::software::needs;
 use crate::job_files::{Audience, Progress};
 use crate::kernel::Device;
 use crate::transfer::arrival;
@@ -44,8 +45,7 @@ pub(crate) fn as_new_job(
     progress: Progress<'_>,
 ) -> Result<Option<ProcessId>, ApiError> {
     progress("checking its processes and files".into());
-    let mut saved =
-        Saved::read(&it.files.digests, reader, &account, Audience::User).map_err(refused)?;
+    let mut saved = Saved::read(&it.files.digests, reader, &account).map_err(refused)?;
     saved.confine(&account, &caller.limits).map_err(refused)?;
     saved.check_node(it, &account)?;
     check_ports(it, &saved, &account, None)?;
@@ -66,15 +66,16 @@ pub(crate) fn as_new_job(
     if only_check {
         return Ok(None);
     }
-    let started = start::with_new_record(&it.jobs, spec, &account, Vec::new(), |record, _| {
-        let record = it.cluster.change_job(record.job, |record| {
-            record.command.clone_from(&saved.job.command);
-            if saved.job.has_lost_work {
-                record.note(Event::ProcessesLost(vec![Default::default()]));
-            }
+    let started =
+        start::with_new_record(&it.jobs, spec, &account, Default::default(), |record, _| {
+            let record = it.cluster.change_job(record.job, |record| {
+                record.command.clone_from(&saved.job.command);
+                if saved.job.has_lost_work {
+                    record.note(Event::ProcessesLost(vec![Default::default()]));
+                }
+            });
+            run(it, saved, &record.context(ENDED).map_err(refused)?, progress)
         });
-        run(it, saved, &record.context(ENDED).map_err(refused)?, progress)
-    });
     started.map(Some).map_err(|error| ApiError { what: CANNOT_RESTORE.into(), ..error })
 }
 
@@ -109,6 +110,21 @@ pub(crate) fn check_run(
     read_stored(it, reader, record).map(|saved| saved.processes.cpu())
 }
 
+/// Like [`check_run`], for a run that is about to begin here. It first fetches the job's software.
+pub(crate) fn prepare_run(
+    it: &Checkpoints,
+    reader: &Reader,
+    record: &JobRecord,
+    progress: Progress<'_>,
+) -> Result<(), ApiError> {
+    if let Some(last) = record.checkpoints.last.as_ref().filter(|it| !it.is_untrusted) {
+        let software =
+            reader.optional_section(needs::SECTION).map_err(refused)?.unwrap_or_default();
+        needs::fetch(&it.files, (&software, &record.account), &last.holders, progress);
+    }
+    check_run(it, reader, record).map(drop)
+}
+
 fn read_stored<'a>(
     it: &Checkpoints,
     reader: &'a Reader,
@@ -116,7 +132,7 @@ fn read_stored<'a>(
 ) -> Result<Saved<'a>, ApiError> {
     let saved = match record.checkpoints.last.as_ref().is_some_and(|last| last.is_untrusted) {
         true => Saved::read_untrusted(it, reader, record),
-        false => Saved::read(&it.files.digests, reader, &record.account, Audience::Cluster),
+        false => Saved::read_trusted(it, reader, &record.account),
     };
     let saved = saved.map_err(refused)?;
     if let Some(why) = record.account.stranger(&saved.job.node, it.node.name()) {
@@ -213,6 +229,9 @@ fn describe(it: &Checkpoints, saved: &Saved<'_>, run: &JobRecord) -> Result<JobR
             (disk_node.map_or(Location::Portable, Location::Carried), true);
         record.has_terminal = saved.terminal.is_some();
         record.hostname = Some(saved.job.hostname.clone());
+        if saved.located.is_upgraded {
+            record.given.upgraded_on = Some(it.node.name().into());
+        }
     });
     // The next daemon has to know the run in order to clean up after it.
     store::commit(&it.cluster).context("cannot write the job table")?;
@@ -238,6 +257,7 @@ fn create_namespaces(
             record,
             saved.nfs_mounts(&record.account)?,
             carried,
+            saved.located.software.clone(),
         )?
     };
     view.copies.iter().try_for_each(|copies| saved.software.install(saved.reader, copies))?;

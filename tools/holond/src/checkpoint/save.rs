@@ -12,19 +12,22 @@ mod room;
 use super::restore::draft;
 use super::sections::{self, Clocks, Nfs, Processes};
 use super::Checkpoints;
-use crate::cluster::record::checkpoints::LogMark;
+use crate::cluster::record::checkpoints::{LogMark, Wanted};
 use crate::cluster::record::fit::SavedCpu;
 use crate::cluster::record::life::{Event, CURRENT_RUN, KILLED};
 use crate::cluster::record::JobState;
+use crate::host::mounts::NfsMount;
 use crate::host::time::now_rfc3339;
 use crate::host::{clock, ipc, mounts, tasks};
+use crate::init::software::Software;
 use crate::job::inits;
 use crate::job::lifecycle::{end, loss};
 use crate::job::logs::held_log;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::libraries::save as software;
-use crate::job_files::{carry, kernel_state, ordinary, stubs, Audience, Progress};
+use crate::job_files::software::needs;
+use crate::job_files::{carry, kernel_state, nfs, ordinary, stubs, Audience, Progress};
 use crate::kernel::save::{Frozen, PacketMark, Saving};
 use crate::transfer::check::{self, PAUSE};
 use crate::transfer::{gather, ports, terminal};
@@ -79,6 +82,9 @@ pub(crate) struct Memo {
     limits: room::Recent,
     mappings: mappings::Memo,
     plain_mounts: Option<mounts::Watch>,
+    seen: Software,
+    /// The NFS mounts that no other node has.
+    own_nfs: Vec<PathBuf>,
     ipc_tables: Option<ipc::Tables>,
 }
 
@@ -100,6 +106,8 @@ pub(crate) struct Saved {
     pub(crate) log: LogMark,
     pub(crate) packets: PacketMark,
     pub(crate) cpu: SavedCpu,
+    /// The software that a restore needs, unless it is exported.
+    pub(crate) trees: Option<Vec<Wanted>>,
 }
 
 /// Appends a checkpoint of a job of this home to a file.
@@ -148,17 +156,25 @@ fn retry(
         progress("checking its processes".into());
         let job = match memo.is_warm() && !options.reset_connections {
             // The freeze checks the processes too.
-            true => check::again(&it.transfers, job, &mut memo.plain_mounts)?,
+            true => Candidate {
+                software: memo.seen.clone(),
+                ..check::again(&it.transfers, job, &mut memo.plain_mounts)?
+            },
             false => check::for_checkpoint(
                 &it.transfers,
                 job,
-                options.requester,
+                (options.requester, options.audience),
                 options.reset_connections,
             )?,
         };
         attempts += 1;
         match (Attempt { it, job, writer, memo, options, progress }).run() {
-            Err(blocked) if blocked.cause == Cause::Change && attempts < ATTEMPTS_MAX => {}
+            Err(blocked) if blocked.cause == Cause::Change && attempts < ATTEMPTS_MAX => {
+                // It may have opened a file in a place that was left out.
+                if memo.seen.present().any(|it| it.tree.is_none()) {
+                    memo.saved_ahead = None;
+                }
+            }
             result => return result,
         }
     }
@@ -235,9 +251,16 @@ impl Attempt<'_> {
 
     /// Does what keeps work out of the freeze.
     fn save_ahead(&mut self) -> Result<(), Blocked> {
-        if self.memo.is_warm() && self.writer.repeat_section(carry::save::ETC) {
+        let mut steady = [carry::save::ETC, needs::SECTION, stubs::ABSENT_SECTION].into_iter();
+        if self.memo.is_warm() && steady.all(|name| self.writer.repeat_section(name)) {
             return Ok(());
         }
+        self.memo.seen = self.job.software.clone();
+        self.memo.own_nfs = nfs::of_home_only(&self.it.files, &self.job);
+        if !self.job.is_exported {
+            self.writer.section(needs::SECTION, &self.job.software).map_err(failed)?;
+        }
+        stubs::save_absent(&self.job, self.writer).map_err(failed)?;
         (self.progress)("saving its files".into());
         self.memo.software.warm_up(&self.it.files, &self.job);
         let Self { it, job, writer, memo, options, progress } = self;
@@ -292,7 +315,8 @@ impl Attempt<'_> {
         let tables = self.memo.ipc_tables.as_ref();
         let state_bytes = kernel_state::stored::save(job, writer, audience, tables)?;
         let software = self.memo.software.used(&it.files, job)?;
-        Ok(Noted { job: describe(it, job), clocks, software, files, state_bytes, log, images })
+        let job = describe(it, job, nfs::split(job, &self.memo.own_nfs)?);
+        Ok(Noted { job, clocks, software, files, state_bytes, log, images })
     }
 
     /// Marks the end of a held log, and saves that of a tandem job.
@@ -358,7 +382,9 @@ impl Attempt<'_> {
             memory::save(saving, frozen, room, earlier, writer, *progress)?;
         (*progress)("saving its programs and libraries".into());
         let user = (options.audience == Audience::User).then_some(&job.record.account);
-        let software = memo.software.store(noted.software, user, writer)?;
+        let mut software = memo.software.store(noted.software, user, writer)?;
+        let is_marked = !job.is_exported && needs::has_own_files(job);
+        software.extend(is_marked.then(software::SystemFile::marker));
         let store = if noted.images.is_some() { Writer::store } else { Writer::store_image };
         let (manifests, freeze_image) =
             (store(writer, &frozen.manifests)?, store(writer, &frozen.freeze_image)?);
@@ -374,14 +400,14 @@ impl Attempt<'_> {
         loss::require_intact(&it.jobs, job.init.instance)?;
         (*progress)("checking that it can be restored".into());
         let known = noted.images.map(|images| draft::Known { section: &processes, images, frozen });
-        let cpu =
-            draft::check(it, writer, &job.record, options.audience, known).context(Unrestorable)?;
+        let cpu = draft::check(it, writer, job, options.audience, known).context(Unrestorable)?;
         (*progress)("syncing the checkpoint".into());
         let commit = writer.commit()?;
         let pause_us = pause.unwrap_or_else(|| frozen.since.elapsed()).as_micros().try_into()?;
         let total_bytes = total_bytes + files.total_bytes + noted.state_bytes;
         let (log_len, log, packets) = (files.log_len, noted.log, frozen.packets);
-        let saved = Saved { commit, pause_us, total_bytes, log_len, log, packets, cpu };
+        let trees = (!job.is_exported).then(|| needs::wanted(&job.software));
+        let saved = Saved { commit, pause_us, total_bytes, log_len, log, packets, cpu, trees };
         Ok((saved, Memory { all: processes.memory, pause, watch }))
     }
 }
@@ -474,13 +500,17 @@ fn clocks_of(job: &Candidate) -> Result<Clocks> {
     Ok(Clocks { monotonic_ns, boottime_ns, realtime_ns: realtime.as_nanos().try_into()? })
 }
 
-fn describe(it: &Checkpoints, job: &Candidate) -> sections::Job {
+fn describe(
+    it: &Checkpoints,
+    job: &Candidate,
+    (nfs, unused): (Vec<NfsMount>, Vec<NfsMount>),
+) -> sections::Job {
     let record = job.record.clone();
-    let nfs = job.nfs.iter().map(|mount| Nfs {
+    let stored = |mount: &NfsMount| Nfs {
         path: mount.path().as_os_str().into(),
         source: mount.source.clone(),
         is_read_only: mount.is_read_only(),
-    });
+    };
     sections::Job {
         number: record.job,
         main_pid: record.main_pid(),
@@ -493,7 +523,8 @@ fn describe(it: &Checkpoints, job: &Candidate) -> sections::Job {
         user: record.account.name,
         hostname: record.hostname.unwrap_or_else(|| it.node.name().into()),
         addresses: record.addresses,
-        nfs: nfs.collect(),
+        nfs: nfs.iter().map(stored).collect(),
+        unused_nfs: unused.iter().map(stored).collect(),
         node: it.node.name().into(),
         taken: now_rfc3339(),
     }

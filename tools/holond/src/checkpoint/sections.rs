@@ -36,6 +36,9 @@ pub(crate) struct Job {
     pub(crate) hostname: String,
     pub(crate) addresses: Vec<ipnet::IpNet>,
     pub(crate) nfs: Vec<Nfs>,
+    /// Further mounts, which it does not use and which become stubs where they are missing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unused_nfs: Vec<Nfs>,
     /// The name of the node that has saved it.
     pub(crate) node: String,
     /// When it was frozen, RFC 3339.

@@ -6,6 +6,7 @@ pub(crate) mod cpu;
 pub(crate) mod ending;
 pub(crate) mod files;
 pub(crate) mod fit;
+pub(crate) mod given;
 pub(crate) mod group;
 pub(crate) mod life;
 
@@ -83,6 +84,9 @@ pub(crate) struct JobRecord {
     /// Set if it shares the copies of these with other jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) group: Option<group::Group>,
+    /// What it has of its first home beside these.
+    #[serde(default, skip_serializing_if = "given::Given::is_empty")]
+    pub(crate) given: given::Given,
     /// Its own IP addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) addresses: Vec<ipnet::IpNet>,
@@ -255,6 +259,8 @@ impl JobRecord {
             resources: self.resources,
             portable: self.is_portable(),
             carried: self.carried.iter().map(|it| it.row(config)).collect(),
+            read_only: self.given.places.iter().map(|it| it.0.to_lossy()).collect(),
+            unavailable: self.given.unavailable.clone(),
             addresses: self.addresses.clone(),
             terminal: self.has_terminal,
             checkpoint_every_ms: self.checkpoints.every_ms,
@@ -264,6 +270,7 @@ impl JobRecord {
             hold_output: self.checkpoints.hold_output,
             tandem: self.checkpoints.tandem,
             unprotected: None,
+            restore_obstacle: self.restore_obstacle().cloned(),
             waits_for_cpu: None,
             moves: self.moves,
             displaced_from: self
@@ -312,6 +319,7 @@ pub(crate) mod tests {
             files: Location::Local,
             carried: Vec::new(),
             group: None,
+            given: Default::default(),
             addresses: Vec::new(),
             hostname: None,
             moves: 0,

@@ -9,6 +9,7 @@ use crate::cluster::listener::{Listener, Superseded};
 use crate::cluster::peers;
 use crate::cluster::record::JobRecord;
 use crate::host::tasks;
+use crate::job::absent;
 use crate::job::lifecycle::loss::{self as lost_work, orphans};
 use crate::job::lifecycle::{adopt, end, failure};
 use crate::job::namespaces;
@@ -134,7 +135,10 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess, object: Option<Stri
             daemon.balance.forced_home(process, event.slot);
             (holon_api::EventKind::NeedsHome, None, other)
         }
-        uapi::PEV_FILE_UNAVAILABLE => (holon_api::EventKind::FileUnavailable, None, None),
+        uapi::PEV_FILE_UNAVAILABLE => {
+            absent::note(&daemon.jobs, event.job, &Vec::from_iter(object.iter().map(Into::into)));
+            (holon_api::EventKind::FileUnavailable, None, None)
+        }
         uapi::PEV_HOME_REFUSED => (holon_api::EventKind::HomeRefused, None, other),
         _ => (holon_api::EventKind::Process, other, None),
     };

@@ -12,8 +12,8 @@ use crate::cluster::Cluster;
 use crate::home_move::{returns, settle};
 use crate::host::{cgroup, tasks};
 use crate::job::lifecycle::{end, fence, logout, oom};
-use crate::job::{logs, mirror, stdio, writes};
-use crate::job_files::carry;
+use crate::job::{absent, logs, mirror, stdio, writes};
+use crate::job_files::{carry, software};
 use crate::lending::borrower;
 use crate::server::status;
 use crate::swap::monitor;
@@ -105,6 +105,7 @@ struct JobWatchers {
     balancer: Exclusive,
     mirrorer: Exclusive,
     reporter: Exclusive,
+    stubs: Exclusive,
 }
 
 impl JobWatchers {
@@ -118,6 +119,9 @@ impl JobWatchers {
         if oom::has_news(&daemon.jobs) {
             self.reporter.run(&daemon.jobs, oom::report_all);
         }
+        if absent::has_news(&daemon.jobs) {
+            self.stubs.run(&daemon.jobs, |jobs| absent::collect_all(jobs));
+        }
     }
 }
 
@@ -127,7 +131,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
     let mut watchers = JobWatchers::default();
     let (mut settler, mut returner) = (Exclusive::default(), Exclusive::default());
     let (mut sessions, mut poller) = (Exclusive::default(), Exclusive::default());
-    let mut carrier = Exclusive::default();
+    let (mut carrier, mut librarian) = (Exclusive::default(), Exclusive::default());
     let (mut sweeper, mut recorder) = (Exclusive::default(), Exclusive::default());
     let (mut pace, mut peer_work) = (Pace::default(), PeerWork::default());
     for count in 1u64.. {
@@ -166,6 +170,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
                 logout::reconcile(jobs);
                 cgroup::shared::tidy();
             });
+            librarian.run(&daemon.job_files, software::upkeep::tick);
         }
         peer_work.tick(&daemon.cluster, count, due);
         if due.capacity {

@@ -9,8 +9,9 @@ use crate::cluster::record::JobRecord;
 use crate::job::checks;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
-use crate::job_files::ordinary::plan::Plan;
-use crate::job_files::{carry, disk_node, kernel_state, libraries, software};
+use crate::job_files::software::needs::{self, Budget};
+use crate::job_files::software::policy;
+use crate::job_files::{carry, disk_node, kernel_state, libraries, nfs};
 use crate::transfer::check::{add_plan, of_job, of_processes};
 use crate::transfer::{ports, terminal};
 
@@ -23,7 +24,8 @@ pub(crate) fn all(it: &HomeMoves, how: &LeaveHome) -> Result<Candidate, Blocked>
 /// What a job that moves with others has in common with them.
 pub(super) struct Part<'a> {
     pub(super) group: &'a Group,
-    pub(super) plan: Option<&'a Plan>,
+    /// The candidate that stands for the files of all.
+    pub(super) joint: &'a Candidate,
 }
 
 /// Whether a job is in a group, and is not the last one that works in its copy.
@@ -74,9 +76,16 @@ pub(super) fn of_part(
         kernel_state::transfer::check(&candidate)?;
         carry::check_encryption(&it.files, &candidate)?;
     }
+    if candidate.record.is_portable() {
+        candidate.nfs = nfs::split(&candidate, &nfs::of_home_only(&it.files, &candidate))?.0;
+    }
     match part {
-        Some(part) => candidate.plan = part.plan.cloned(),
-        None => add_plan(&it.transfers, &mut candidate)?,
+        Some(Part { joint, .. }) if joint.plan.is_some() => {
+            (candidate.plan, candidate.software) = (joint.plan.clone(), joint.software.clone());
+            candidate.environments = joint.environments.clone();
+        }
+        Some(_) => {}
+        None => add_plan(&it.transfers, &mut candidate, budget(how))?,
     }
     candidate.remote_sockets = ports::used_elsewhere(&it.transfers, job);
     match of_target(it, &candidate, how) {
@@ -86,7 +95,35 @@ pub(super) fn of_part(
         }
         result => result?,
     }
+    // A returning job gets the software that it would have had if it had stayed.
+    if candidate.record.files_at(how.to).is_portable() {
+        of_software(it, &mut candidate, how.to)?;
+    }
     Ok(candidate)
+}
+
+/// What an ordinary job takes along of its software.
+pub(super) fn budget(how: &LeaveHome) -> Budget {
+    match how.goes_down {
+        true => Budget::URGENT,
+        false => Budget::SHARED,
+    }
+}
+
+fn of_software(it: &HomeMoves, job: &mut Candidate, to: u32) -> Result<(), Blocked> {
+    policy::check(&it.files, job, to)?;
+    needs::describe_installation(&it.files, job)?;
+    let provide = |job: &Candidate| needs::provide(&it.files, job, (to, true), &drop);
+    let may_replan = job.plan.is_some() && !job.is_member && !job.software.places.is_empty();
+    match provide(job) {
+        // An ordinary job can leave its environments behind, and wait for them.
+        Err(blocked) if may_replan => {
+            log::info!("job {} leaves without its places: {}", job.record.job, blocked.error.why);
+            add_plan(&it.transfers, job, Budget::NONE)?;
+            provide(job)
+        }
+        result => result,
+    }
 }
 
 /// Refuses an unsuitable CPU before any file is copied. A job may go without a feature that it uses
@@ -134,11 +171,7 @@ fn of_target(it: &HomeMoves, job: &Candidate, how: &LeaveHome) -> Result<(), Blo
     if job.record.files != Location::Portable {
         disk_node::check(&it.files, job, to)?;
     }
-    // A returning job gets the software that it would have had if it had stayed.
-    match job.record.files_at(to).is_portable() {
-        true => software::check(&it.files, job, to),
-        false => Ok(()),
-    }
+    Ok(())
 }
 
 /// Whether the node in this slot runs release 0.2.0.

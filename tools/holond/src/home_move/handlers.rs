@@ -46,8 +46,8 @@ pub(super) fn register(handle: &Arc<HomeMoves>) {
         Ok(it.checkpoints.replicas.progress(job).or_else(|| it.transfers.outgoing.progress(job)))
     });
     handlers.add(handle, |it, offer: OfferHome, _| target::consider(it, &offer).map_err(refusal));
-    handlers.add(handle, |it, PrepareHome { record, nfs, etc }, _| {
-        target::prepare(it, record, &nfs, etc).map_err(refusal)
+    handlers.add(handle, |it, PrepareHome { record, nfs, etc, software }, _| {
+        target::prepare(it, record, &nfs, etc, &software).map_err(refusal)
     });
     handlers.add(handle, |it, CopyFiles { job, ops }, envelope| {
         arriving::receive(&it.files, job, &ops, &envelope.blob).map_err(refusal)
@@ -69,7 +69,9 @@ fn check_leave(it: &HomeMoves, how: &LeaveHome) -> Result<Belongings, Blocked> {
 
 fn belongings(job: Candidate) -> Result<Belongings, Blocked> {
     let ports = ports::summary(&ports::of_job(&job)?);
-    Ok(Belongings { carries: job.plan.map(|plan| plan.summary()).unwrap_or_default(), ports })
+    let places = job.software.places.iter().map(|it| it.path.to_lossy());
+    let carries = job.plan.map(|plan| plan.summary().into_iter().chain(places).collect());
+    Ok(Belongings { carries: carries.unwrap_or_default(), ports })
 }
 
 /// The reply to [`CheckHome`] in a form that the node in `slot` can parse.

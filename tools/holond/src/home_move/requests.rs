@@ -2,6 +2,7 @@
 
 use crate::cluster::record::JobRecord;
 use crate::host::mounts::NfsMount;
+use crate::init::software::Software;
 use crate::job_files::blocked::Blocked;
 use crate::job_files::copy::Op;
 use crate::job_files::digest::FileDigest;
@@ -155,6 +156,8 @@ pub(super) struct PrepareHome {
     pub(crate) nfs: Vec<NfsMount>,
     #[serde(default)]
     pub(crate) etc: Option<etc::Version>,
+    #[serde(default)]
+    pub(crate) software: Software,
 }
 // The reply repeats `etc` if that needs no copy.
 request!(PrepareHome => Option<etc::Version>);

@@ -8,15 +8,16 @@ use super::HomeMoves;
 use crate::cluster::failover::takeover;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
-use crate::job::checks;
 use crate::job::inits;
 use crate::job::lifecycle::periodic;
+use crate::job::{absent, checks};
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::carry::moving;
 use crate::job_files::copy::send::Sender;
 use crate::job_files::digest::FileDigest;
 use crate::job_files::libraries::Provider;
+use crate::job_files::software::needs;
 use crate::job_files::{disk_node, etc, kernel_state, stubs};
 use crate::kernel::blockers::Refusal;
 use crate::migrate::tree;
@@ -150,6 +151,10 @@ impl Attempt<'_> {
     pub(super) fn run(&self, work: Option<RwLockReadGuard<'_, ()>>) -> Result<(u64, u64), Blocked> {
         let Self { it, turn, job, to, requester, .. } = *self;
         let (number, name) = (job.record.job, it.node.config.name(to));
+        if job.record.files_at(to).is_portable() {
+            needs::provide(&it.files, job, (to, false), &|line| turn.report(line))?;
+        }
+        absent::collect(&it.jobs, number);
         let record = self.announce()?;
         turn.report("bringing its processes home");
         gather::run(&it.transfers, job, &record, requester)?;
@@ -223,7 +228,12 @@ impl Attempt<'_> {
         let Self { it, job, to, .. } = *self;
         // The other moves wait for the first one's copy.
         let first = is_etc_sent.try_lock_for(it.node.time(rpc::ACTION_TIME)).filter(|it| !**it);
-        let request = PrepareHome { record: record.clone(), nfs: job.nfs.clone(), etc };
+        let request = PrepareHome {
+            record: record.clone(),
+            nfs: job.nfs.clone(),
+            etc,
+            software: job.software.clone(),
+        };
         if it.files.ask_target(to, &request, &[])?.is_none() && record.files_at(to).is_portable() {
             let snapshot = it.files.etc.snapshot(job)?;
             sender.send_configuration(&snapshot)?;

@@ -12,6 +12,7 @@ use crate::host::mounts::{self, NfsMount};
 use crate::host::systemd;
 use crate::host::time::now_rfc3339;
 use crate::init::proto::{Displaced, View};
+use crate::init::software::Software;
 use crate::job::lifecycle::{adopt, end, failure};
 use crate::job::namespaces::{self, awaits_arrival};
 use crate::job::{address, stdio};
@@ -20,6 +21,7 @@ use crate::job_files::carry::moving;
 use crate::job_files::copy::receive::Receiver;
 use crate::job_files::etc;
 use crate::job_files::libraries::store::create_root;
+use crate::job_files::software::needs;
 use crate::transfer::arrival::{arrival, portable_view};
 use crate::transfer::terminal;
 use anyhow::{bail, ensure, Context, Result};
@@ -80,6 +82,7 @@ pub(crate) fn prepare(
     record: JobRecord,
     nfs: &[NfsMount],
     etc: Option<etc::Version>,
+    software: &Software,
 ) -> Result<Option<etc::Version>> {
     let (job, nfs) = (record.job, own_mounts(nfs)?);
     {
@@ -92,7 +95,7 @@ pub(crate) fn prepare(
     store::commit(&it.cluster).context("cannot write the job table")?;
     stdio::log(job, &record.account, false)?;
     let etc = etc.filter(|_| !record.is_service());
-    let (mut view, mut mount) = (view(it, &record, nfs)?, None);
+    let (mut view, mut mount) = (view(it, &record, nfs, software)?, None);
     if let View::Portable(portable) = &mut view {
         mount = etc.and_then(|version| it.files.etc.mount(version));
         let link = |fd| format!("/proc/{}/fd/{fd}", std::process::id()).into();
@@ -120,12 +123,19 @@ pub(crate) fn prepare(
 }
 
 /// The files that an arriving job will see here.
-fn view(it: &HomeMoves, record: &JobRecord, nfs: Vec<NfsMount>) -> Result<View> {
+fn view(
+    it: &HomeMoves,
+    record: &JobRecord,
+    nfs: Vec<NfsMount>,
+    software: &Software,
+) -> Result<View> {
     let (arrival, log) = (arrival(record), log_path(record.job));
     let carried = moving::prepare(&it.files, record)?;
     Ok(match record.files_at(it.node.own()) {
         Location::Portable | Location::Carried(_) => {
-            View::Portable(portable_view(&it.transfers, record, nfs, carried)?)
+            let found = needs::locate(&it.files, software, &record.account)?;
+            ensure!(!found.is_upgraded, "its software has just changed; try again");
+            View::Portable(portable_view(&it.transfers, record, nfs, carried, found.software)?)
         }
         Location::Local | Location::Leaving if record.copies_files() => View::CarriedBack(arrival),
         Location::Local | Location::Leaving => View::Returned(arrival),

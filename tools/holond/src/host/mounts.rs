@@ -36,6 +36,12 @@ pub(crate) fn table_of(process: impl std::fmt::Display) -> Result<Vec<MountInfo>
     text_of(process).map(|table| parse(&table))
 }
 
+/// The mount points of this node.
+pub(crate) fn points<T: FromIterator<PathBuf>>() -> Result<T> {
+    let point = |it: &MountInfo| PathBuf::from(unescape(&it.mount_point.to_string_lossy()));
+    Ok(table_of("self")?.iter().map(point).collect())
+}
+
 /// The mount table of a process. Parsing it takes several times as long as reading it.
 pub(crate) fn text_of(process: impl std::fmt::Display) -> Result<String> {
     let path = format!("/proc/{process}/mountinfo");

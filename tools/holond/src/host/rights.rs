@@ -84,10 +84,19 @@ pub(crate) fn with<T>(account: Option<&Account>, work: impl FnOnce() -> Result<T
 
 /// Opens a directory as a user. The path must not contain a symbolic link.
 pub(crate) fn open_directory(account: &Account, path: &Path) -> Result<File> {
-    let how = OpenHow::new()
-        .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
-        .resolve(ResolveFlag::RESOLVE_NO_SYMLINKS);
-    as_user(account, || Ok(openat2(AT_FDCWD, path, how).map_err(std::io::Error::from)?.into()))
+    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY;
+    as_user(account, || Ok(open_without_links(path, flags).map_err(std::io::Error::from)?))
+}
+
+/// The same for any entry, with `O_PATH`.
+pub(crate) fn open_path(account: &Account, path: &Path) -> Result<File> {
+    as_user(account, || Ok(open_without_links(path, OFlag::O_PATH).map_err(std::io::Error::from)?))
+}
+
+/// Opens a path that must not contain a symbolic link, with the caller's rights.
+pub(crate) fn open_without_links(path: &Path, flags: OFlag) -> nix::Result<File> {
+    let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC);
+    openat2(AT_FDCWD, path, how.resolve(ResolveFlag::RESOLVE_NO_SYMLINKS)).map(File::from)
 }
 
 #[cfg(test)]

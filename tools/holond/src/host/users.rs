@@ -96,8 +96,12 @@ impl Account {
             let name = names.iter().find(|(of, _)| of == gid).map(|(_, name)| name);
             let gid_here =
                 name.and_then(|name| Group::from_name(name).ok().flatten()).map(|g| g.gid.as_raw());
-            let group = Named { kind: "group", name, number: *gid };
-            group.differs(gid_here, group_name(*gid), home, here)
+            let name_here = group_name(*gid);
+            // A package creates such a group on the nodes that have it. Here it grants nothing.
+            if *gid != self.gid && gid_here.is_none() && name_here.is_none() {
+                return None;
+            }
+            Named { kind: "group", name, number: *gid }.differs(gid_here, name_here, home, here)
         })
     }
 
@@ -229,7 +233,10 @@ mod tests {
             ..root.clone()
         };
         said(group(4_000_123, "root"), "group root has ID 4000123 on a but 0 on b");
-        said(group(4_000_123, "nosuchgroup"), "b has no group nosuchgroup");
+        let unknown = group(4_000_123, "nosuchgroup");
+        assert_eq!(why(&unknown), None, "neither its name nor its ID is assigned");
+        said(Account { gid: 4_000_123, ..unknown }, "b has no group nosuchgroup");
+        said(group(1, "nosuchgroup"), "b has no group nosuchgroup");
         let nameless = Account { gid: 0, groups: vec![0], ..account("4000123").expect("good") };
         said(
             Account { group_names: Some(Vec::new()), ..nameless },

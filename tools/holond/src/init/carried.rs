@@ -10,7 +10,7 @@ use ckpt::object::fs::COPIES_DIR;
 use holon_api::arg::Arg;
 use nix::fcntl::{openat, OFlag};
 use nix::mount::{mount, MsFlags};
-use nix::sys::stat::{mkdirat, Mode};
+use nix::sys::stat::{mkdirat, mknodat, Mode, SFlag};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -58,25 +58,35 @@ pub(crate) fn is_reserved(path: &Path) -> bool {
         && SYSTEM.iter().chain(&RESERVED).any(overlaps)
 }
 
+/// Opens a mount point below `root`, and creates it if necessary. On NFS, users control the path,
+/// so no symbolic link is followed.
+pub(super) fn mount_point(root: &Path, path: &Path, is_directory: bool) -> Result<File> {
+    let mut at = File::open(root)?;
+    let own = nix::sys::statfs::fstatfs(&at)?.filesystem_type();
+    let mut names = path.iter().skip(1).peekable();
+    while let Some(name) = names.next() {
+        let is_directory = is_directory || names.peek().is_some();
+        if nix::sys::statfs::fstatfs(&at)?.filesystem_type() == own {
+            // The open reports a failure that matters.
+            let _ = match is_directory {
+                true => mkdirat(&at, name, Mode::from_bits_truncate(0o755)),
+                false => mknodat(&at, name, SFlag::S_IFREG, Mode::empty(), 0),
+            };
+        }
+        let mut flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+        flags.set(OFlag::O_DIRECTORY, is_directory);
+        at = openat(&at, name, flags, Mode::empty())?.into();
+    }
+    Ok(at)
+}
+
 impl CarriedMount {
     pub(crate) fn path(&self) -> &Path {
         Path::new(OsStr::from_bytes(self.path.as_bytes()))
     }
 
-    /// Opens the mount point below `root`, and creates it if necessary. On NFS, users control the
-    /// path, so no symbolic link is followed.
     pub(super) fn point(&self, root: &Path) -> Result<File> {
-        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let mut directory = File::open(root)?;
-        let own = nix::sys::statfs::fstatfs(&directory)?.filesystem_type();
-        for name in self.path().iter().skip(1) {
-            if nix::sys::statfs::fstatfs(&directory)?.filesystem_type() == own {
-                // The open reports a failure that matters.
-                let _ = mkdirat(&directory, name, Mode::from_bits_truncate(0o755));
-            }
-            directory = openat(&directory, name, flags, Mode::empty())?.into();
-        }
-        Ok(directory)
+        mount_point(root, self.path(), true)
     }
 
     pub(crate) fn mount(&self, root: &Path) -> Result<()> {

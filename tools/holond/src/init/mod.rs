@@ -19,6 +19,7 @@ mod proxies;
 pub(crate) mod sandbox;
 pub(crate) mod scratch;
 mod setup;
+pub(crate) mod software;
 mod spawn;
 mod view;
 pub(crate) mod workspace;

@@ -1,8 +1,9 @@
 //! The steps from which [a job's root](super::view) is made, and their execution.
 
-use super::carried::CarriedMount;
+use super::carried::{mount_point, CarriedMount};
 use super::portable::below;
 use super::sandbox;
+use super::software::{self, Place, Software};
 use crate::host::mounts::NfsMount;
 use crate::host::restrictions::Restrictions;
 use crate::host::sys;
@@ -54,6 +55,12 @@ pub(super) enum Step<'a> {
     /// Creates the mount point of a carried directory.
     CarriedPoint(&'a CarriedMount),
     Carried(&'a CarriedMount),
+    /// Creates the mount point of a place, which is a directory.
+    PlacePoint,
+    Place(&'a Place, &'a Account),
+    /// Mounts the system directories of this stored tree.
+    Installation(&'a Path),
+    Describe(&'a Software),
     /// Writes the `/etc` of a sandbox.
     SandboxEtc(&'a Account),
     If(Condition, Vec<Step<'a>>),
@@ -137,6 +144,10 @@ impl Step<'_> {
             }
             Self::CarriedPoint(carried) => drop(carried.point(root)?),
             Self::Carried(carried) => carried.mount(root)?,
+            Self::PlacePoint => drop(mount_point(root, path, true)?),
+            Self::Place(place, user) => place.mount(root, user)?,
+            Self::Installation(tree) => software::mount_installation(root, tree)?,
+            Self::Describe(software) => fs::write(at, serde_json::to_vec(software)?)?,
             Self::SandboxEtc(account) => sandbox::fill_etc(path, at, account)?,
             Self::If(condition, steps) if condition.holds(path, at) => {
                 steps.iter().try_for_each(|step| step.execute(root, path))?;

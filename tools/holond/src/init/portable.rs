@@ -1,5 +1,6 @@
 //! The places in the root file system of a portable job, which [`super::view`] builds.
 
+use ckpt::object::fs::COPIES_DIR;
 use std::path::{Path, PathBuf};
 
 /// The directories that come from the present home, read-only. Most are symbolic links into `/usr`.
@@ -22,6 +23,8 @@ pub(crate) const PRIVATE: &str = "/.holon";
 pub(crate) const WRITABLE_ROOT: &str = "/.holon/root";
 /// The listing from which the job's stubs were made, for further moves and checkpoints.
 pub(crate) const STUB_LISTING: &str = "/.holon/scratch/stubs.json";
+/// The same for the entries that are absent for a job that was started as a portable one.
+pub(crate) const ABSENT_LISTING: &str = "/.holon/absent.json";
 /// A copy of the job's mount table as the init has set it up.
 pub(crate) const MOUNT_TABLE: &str = "/.holon/scratch/mountinfo";
 
@@ -45,6 +48,14 @@ pub(crate) const SCRATCH: Store = Store {
 /// A copy of the first home's `/etc`. On that home, the job sees the original.
 pub(crate) const CONFIGURATION: Store =
     Store { path: "/.holon/etc", directories: &[("etc", "/etc")] };
+
+/// Whether the job gets this path from its home. Root's helpers rely on some of these, so no
+/// listing may create one.
+pub(crate) fn is_provided(path: &Path) -> bool {
+    let others = ["/proc", "/sys", "/etc", PRIVATE, COPIES_DIR];
+    SYSTEM.iter().chain(&SERVICES).chain(&others).any(|top| path.starts_with(top))
+        || SCRATCH.directories.iter().any(|(_, place)| path.starts_with(place))
+}
 
 /// The place of one of the job's paths below `root`.
 pub(crate) fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {

@@ -91,6 +91,11 @@ pub(crate) struct Portable {
     pub(crate) carried: Vec<super::carried::CarriedMount>,
     #[serde(default)]
     pub(crate) scratch: super::scratch::Scratch,
+    #[serde(default)]
+    pub(crate) software: super::software::Software,
+    /// The user with whose rights the originals among its places are found.
+    #[serde(default)]
+    pub(crate) user: Option<Box<Account>>,
     /// Whether an arriving job sees this node's `/etc`, like a new one, instead of a copy.
     #[serde(default)]
     pub(crate) has_node_etc: bool,

@@ -3,7 +3,7 @@
 //! The order matters: a mount covers earlier ones, and the inodes of a store must get the same
 //! numbers on every home, whichever release it runs.
 
-use super::carried::CarriedMount;
+use super::carried::{self, CarriedMount};
 use super::plan::Condition::{JobHasDirectory, JobHasEntry, NodeForbidsPrograms, NodeHasDirectory};
 use super::plan::Step::{self, *};
 use super::plan::{Plan, NONE};
@@ -12,6 +12,7 @@ use super::portable::{STAGING, SYSTEM, WRITABLE_ROOT};
 use super::proto::{Displaced, InitConfig, Portable, View};
 use super::sandbox::{HIDDEN, SHOWN};
 use super::scratch::{self, Scratch};
+use super::software::{self, Source, DESCRIPTION};
 use crate::host::mounts::NfsMount;
 use crate::host::users::Account;
 use crate::kernel::Device;
@@ -120,13 +121,14 @@ impl<'a> Plan<'a> {
     /// This root has only what another home can provide too. It is a read-only tmpfs, so a job that
     /// tries to store data on its home's disk gets an error instead of losing that data later.
     fn portable(&mut self, job: &'a Portable, sandbox: Option<&'a Account>) -> Result<()> {
-        self.at("/", [Umask(0o022), new("tmpfs", UNPRIVILEGED, "mode=755,size=1m")]);
+        self.at("/", [Umask(0o022), new("tmpfs", UNPRIVILEGED, "mode=755,size=16m")]);
         for path in ["/proc", "/sys", "/dev", "/run", "/var"] {
             self.at(path, [Directory]);
         }
         self.at(PRIVATE, [Directory, Mode(0o700)]);
         self.at(WRITABLE_ROOT, [Directory, bind_all(self.root)]);
-        self.system(sandbox.is_some());
+        self.at(DESCRIPTION, [Describe(&job.software)]);
+        self.system(job, sandbox.is_some());
         self.at("/var/run", [Link("/run")]);
         self.at("/dev/log", [Link("/run/systemd/journal/dev-log")]);
         self.temporary(job, sandbox.is_some_and(|it| it.is_tenant))?;
@@ -144,6 +146,7 @@ impl<'a> Plan<'a> {
         let is_shown = |nfs: &&NfsMount| !outer.iter().any(|it| nfs.path().starts_with(it.path()));
         job.nfs.iter().filter(is_shown).for_each(|nfs| self.nfs(nfs, job.arrival.is_some()));
         inner.iter().for_each(|it| self.at(it.path(), [Carried(it)]));
+        self.places(job);
         self.enter_with_log(&job.log);
         // After a move, `sudo` and `su` would trust a copy of `/etc` that may be out of date. The
         // flag of a process could not be cleared if the job returns.
@@ -153,12 +156,28 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    fn system(&mut self, is_sandboxed: bool) {
+    /// An environment in the original of a carried directory is there already, and stays writable.
+    fn places(&mut self, job: &'a Portable) {
+        let is_original = |it: &&CarriedMount| matches!(it.source, carried::Source::Original(_));
+        let is_there = |place: &software::Place| {
+            let mut originals = job.carried.iter().filter(is_original);
+            place.source == Source::Own && originals.any(|it| place.path().starts_with(it.path()))
+        };
+        for place in job.software.present().filter(|it| !is_there(it)) {
+            self.at(place.path(), Vec::from_iter(job.user.iter().map(|user| Place(place, user))));
+        }
+    }
+
+    fn system(&mut self, job: &'a Portable, is_sandboxed: bool) {
         self.at("/proc", [new("proc", INERT, "")]);
         if !is_sandboxed {
             self.at("/sys", [bind_all("/sys")]);
             self.devices();
-            return SYSTEM.iter().chain(&SERVICES).for_each(|path| self.share(path));
+            match job.software.installation.as_ref().map(|it| &it.source) {
+                Some(Source::Stored(tree)) => self.at("/", [Installation(tree)]),
+                _ => SYSTEM.iter().for_each(|path| self.share(path)),
+            }
+            return SERVICES.iter().for_each(|path| self.share(path));
         }
         self.devices();
         for path in SHOWN {
@@ -203,7 +222,8 @@ impl<'a> Plan<'a> {
             let is_free = !job.nfs.iter().any(|nfs| overlap(path, &nfs.path()));
             ensure!(is_free, "the scratch directory {} overlaps an NFS mount", path.display());
         }
-        self.store(&SCRATCH, 0o1777, &job.carried, &job.scratch);
+        let places = Vec::from_iter(job.software.places.iter().map(|it| it.path()));
+        self.store(&SCRATCH, 0o1777, (&job.carried, &places), &job.scratch);
         if is_tenant {
             // Its memory limit bounds the tmpfs. A full one would shorten a write or fail a page
             // fault without a trace.
@@ -226,7 +246,7 @@ impl<'a> Plan<'a> {
                         self.at(place, [Directories, bind_all(below(self.root, top).join(name))]);
                     }
                 }
-                None => self.store(&CONFIGURATION, 0o755, &[], &Scratch::default()),
+                None => self.store(&CONFIGURATION, 0o755, (&[], &[]), &Scratch::default()),
             }
             self.at("/etc", [ReadOnly]);
         } else if let Some(account) = sandbox {
@@ -238,7 +258,13 @@ impl<'a> Plan<'a> {
         }
     }
 
-    fn store(&mut self, store: &Store, mode: u32, carried: &'a [CarriedMount], scratch: &Scratch) {
+    fn store(
+        &mut self,
+        store: &Store,
+        mode: u32,
+        (carried, places): (&'a [CarriedMount], &[&Path]),
+        scratch: &Scratch,
+    ) {
         let top = Path::new(store.path);
         self.at(top, [Directory, new("tmpfs", UNPRIVILEGED, "mode=700")]);
         for (name, place) in store.directories {
@@ -246,6 +272,10 @@ impl<'a> Plan<'a> {
             self.at(place, [Directories, bind_all(below(self.root, top.join(name)))]);
             for inside in carried.iter().filter(|it| it.path().starts_with(place)) {
                 self.at(inside.path(), [CarriedPoint(inside)]);
+            }
+            let is_carried = |path: &Path| carried.iter().any(|it| path.starts_with(it.path()));
+            for inside in places.iter().filter(|it| it.starts_with(place) && !is_carried(it)) {
+                self.at(inside, [PlacePoint]);
             }
         }
         scratch.paths.iter().chain(&scratch.mount_points).for_each(|it| self.at(it, [Directories]));

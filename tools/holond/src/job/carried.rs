@@ -1,9 +1,12 @@
 //! Chooses the directories that a new job carries, and finds them when its namespaces are created.
 //! [`crate::home_move`] copies them.
 
+use super::environments::may_lead_out;
+use super::given::Search;
 use super::lifecycle::start::cant;
 use super::Jobs;
 use crate::cluster::record::carried::Carried;
+use crate::cluster::record::given::Given;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
 use crate::host::encryption::{is_encrypted, Encrypted};
@@ -33,7 +36,7 @@ pub(crate) const ENTRIES_MAX: usize = 100_000;
 /// The owner of the stubs that stand for files which have stayed behind: the highest valid UID.
 pub(crate) const STUB_OWNER: u32 = u32::MAX - 1;
 /// A larger working directory is carried only on request.
-const IMPLICIT_LEN_MAX: u64 = 1 << 30;
+pub(super) const IMPLICIT_LEN_MAX: u64 = 1 << 30;
 
 /// What this node stores about one carried directory.
 pub(crate) struct Place {
@@ -170,58 +173,84 @@ pub(crate) fn neighbour(jobs: &Jobs, job: u32, path: &Path) -> Option<u32> {
     others.find(|it| it.carried.iter().any(overlaps)).map(|it| it.job)
 }
 
-/// The directories that a new job carries. If its working directory is among them, this resolves
-/// the symbolic links in `spec.cwd`, which the job will not see.
+/// The files of a new job.
+#[derive(Default)]
+pub(crate) struct Chosen {
+    pub(crate) carried: Vec<Carried>,
+    pub(crate) given: Given,
+}
+
+/// Chooses the files of a new portable job. If it carries its working directory, this resolves the
+/// symbolic links in `spec.cwd`.
 pub(crate) fn choose(
     jobs: &Jobs,
     spec: &mut RunSpec,
     account: &Account,
-) -> Result<Vec<Carried>, ApiError> {
+) -> Result<Chosen, ApiError> {
     if !spec.portable || spec.service.is_some() {
-        return Ok(Vec::new());
+        return Ok(Chosen::default());
     }
     if spec.carry.len() >= DIRECTORIES_MAX {
         return Err(cant(format!("a job can carry at most {DIRECTORIES_MAX} directories")));
     }
-    let resolve = |path: &Path| canonical(account, path);
-    let refuse = |path: &Path, error| cant(format!("cannot carry {}: {error:#}", path.display()));
     let cwd = PathBuf::from(OsString::from(spec.cwd.clone()));
-    let mut all = Vec::new();
-    for path in spec.carry.iter().map(|it| cwd.join(OsString::from(it.clone()))) {
-        let checked = resolve(&path).and_then(|path| measure(account, &path).map(|_| path));
-        all.push(checked.map_err(|error| refuse(&path, error))?);
+    let (mut all, mut links) = (Vec::new(), Vec::new());
+    for name in spec.carry.iter().map(|it| cwd.join(OsString::from(it.clone()))) {
+        let path = canonical(account, &name).map_err(|error| refuse(&name, &error))?;
+        links.extend(measure(account, &path, &[]).map_err(|error| refuse(&name, &error))?.links);
+        all.push(path);
     }
     // The start of the command reports a working directory that does not exist.
-    if let Ok(cwd) = resolve(&cwd) {
-        if !all.iter().any(|it| cwd.starts_with(it)) && needs_carrying(spec, &cwd) {
-            super::lent::check_carried(spec, account, [&cwd])?;
-            let is_home = resolve(Path::new(&account.home)).is_ok_and(|it| it.starts_with(&cwd));
-            let fix = "start the job in a directory of its own, or choose one with --cwd";
-            let len = || measure(account, &cwd).map_err(|error| refuse(&cwd, error).fix(fix));
-            let is_secret = rights::as_user(account, || Ok(is_encrypted(&cwd))).unwrap_or(true);
-            if is_secret || is_home || len()? > IMPLICIT_LEN_MAX {
-                let what = match is_home {
-                    _ if is_secret => "encrypted, unlike its copies",
-                    true => "a whole home directory",
-                    false => "more than 1 GiB",
-                };
-                return Err(cant(format!("it would carry {}, which is {what}", cwd.display()))
-                    .fix(format!("{fix}; to carry it anyway, add `--carry {}`", cwd.display())));
-            }
-            all.push(cwd.clone());
-        }
-        if all.iter().any(|it| cwd.starts_with(it)) {
-            spec.cwd = cwd.as_os_str().into();
-        }
-    }
-    all.sort();
-    all.dedup_by(|inner, outer| inner.starts_with(outer));
+    let cwd = canonical(account, &cwd).ok();
+    let is_new =
+        |cwd: &PathBuf| !all.iter().any(|it| cwd.starts_with(it)) && needs_carrying(spec, cwd);
+    let implicit = cwd.clone().filter(is_new);
+    all.extend(implicit.clone());
     super::lent::check_carried(spec, account, &all)?;
+    let failed = |error: anyhow::Error| cant(format!("cannot find its files: {error:#}"));
+    let search = Search::begin(spec, account, &all).map_err(failed)?;
+    let is_sandboxed = spec.may_leave || account.sandbox.is_some();
+    let shared =
+        implicit.as_ref().filter(|_| !is_sandboxed).map(|it| search.large_environments(it));
+    let shared = shared.unwrap_or_default();
+    if let Some(cwd) = &implicit {
+        links.extend(check_implicit(account, cwd, &shared)?.links);
+    }
+    if let Some(cwd) = cwd.filter(|cwd| all.iter().any(|it| cwd.starts_with(it))) {
+        spec.cwd = cwd.as_os_str().into();
+    }
+    let mut found = search.finish(links, &shared).map_err(failed)?;
+    if is_sandboxed {
+        found = found.within(&all);
+    }
     let carried = |path: &PathBuf| Carried {
         restrictions: Restrictions::of(path),
-        ..Carried::new(path, jobs.node.own(), false)
+        ..Carried::new(path, jobs.node.own(), shared.iter().any(|it| it.starts_with(path)))
     };
-    Ok(all.iter().map(carried).collect())
+    Ok(Chosen { carried: found.carried.iter().map(carried).collect(), given: found.given })
+}
+
+fn refuse(path: &Path, error: &anyhow::Error) -> ApiError {
+    cant(format!("cannot carry {}: {error:#}", path.display()))
+}
+
+/// Checks that a working directory can be carried without a request.
+fn check_implicit(account: &Account, cwd: &Path, shared: &[PathBuf]) -> Result<Measured, ApiError> {
+    let fix = "start the job in a directory of its own, or choose one with --cwd";
+    let what = if rights::as_user(account, || Ok(is_encrypted(cwd))).unwrap_or(true) {
+        "encrypted, unlike its copies"
+    } else if canonical(account, Path::new(&account.home)).is_ok_and(|it| it.starts_with(cwd)) {
+        "a whole home directory"
+    } else {
+        let measured =
+            measure(account, cwd, shared).map_err(|error| refuse(cwd, &error).fix(fix))?;
+        if measured.len <= IMPLICIT_LEN_MAX {
+            return Ok(measured);
+        }
+        "more than 1 GiB"
+    };
+    Err(cant(format!("it would carry {}, which is {what}", cwd.display()))
+        .fix(format!("{fix}; to carry it anyway, add `--carry {}`", cwd.display())))
 }
 
 /// Resolves a user's path. The links in `/proc/self` are refused, because a thread may read them
@@ -250,13 +279,20 @@ fn needs_carrying(spec: &RunSpec, cwd: &Path) -> bool {
     !is_reserved(cwd) && !is_temporary(cwd) && !nfs.iter().map(|it| it.path()).any(is_shared)
 }
 
-/// Checks that a directory can be carried, and returns the space that its files take.
-fn measure(account: &Account, top: &Path) -> Result<u64> {
+/// What is in a directory.
+pub(super) struct Measured {
+    /// The space that its files take.
+    pub(super) len: u64,
+    /// The symbolic links that may lead out of it.
+    pub(super) links: Vec<PathBuf>,
+}
+
+/// Checks that a directory can be carried, without the directories `left` in it.
+pub(super) fn measure(account: &Account, top: &Path, left: &[PathBuf]) -> Result<Measured> {
     if is_reserved(top) || is_temporary(top) {
         bail!("it is a system directory, which a portable job gets from its home");
     }
-    for mount in mounts::table_of("self")? {
-        let point = PathBuf::from(mounts::unescape(&mount.mount_point.to_string_lossy()));
+    for point in mounts::points::<Vec<_>>()? {
         if point != top && point.starts_with(top) {
             bail!("another file system is mounted at {}", point.display());
         }
@@ -269,6 +305,7 @@ fn measure(account: &Account, top: &Path) -> Result<u64> {
         check_flags(top)?;
         let takes_encrypted = is_encrypted(top);
         let (mut pending, mut count, mut len) = (vec![top.to_owned()], 0, 0);
+        let mut links = Vec::new();
         while let Some(directory) = pending.pop() {
             let entries = fs::read_dir(&directory);
             for entry in entries.with_context(|| format!("cannot read {}", directory.display()))? {
@@ -281,7 +318,9 @@ fn measure(account: &Account, top: &Path) -> Result<u64> {
                     bail!(Encrypted::new(path.display()));
                 }
                 if data.is_dir() {
-                    pending.push(path);
+                    pending.extend(Some(path).filter(|it| !left.contains(it)));
+                } else if data.is_symlink() {
+                    links.extend(Some(path).filter(|it| may_lead_out(it)));
                 } else if data.is_file() {
                     let access = faccessat(AT_FDCWD, &path, AccessFlags::R_OK, AtFlags::AT_EACCESS);
                     if access == Err(nix::errno::Errno::EACCES) {
@@ -290,7 +329,7 @@ fn measure(account: &Account, top: &Path) -> Result<u64> {
                 }
             }
         }
-        Ok(len)
+        Ok(Measured { len, links })
     })
 }
 
@@ -309,7 +348,7 @@ mod tests {
                 let carry = carry.iter().map(|it| top.join(it).as_os_str().into()).collect();
                 let cwd = top.join(cwd).as_os_str().into();
                 let mut spec = RunSpec { portable: true, cwd, carry, ..RunSpec::default() };
-                choose(&jobs, &mut spec, &root).map(|all| all.len()).map_err(|it| it.why)
+                choose(&jobs, &mut spec, &root).map(|it| it.carried.len()).map_err(|it| it.why)
             };
             assert_eq!(count("plain", &[]), Ok(1));
             assert_eq!(count("mixed/secret", &["mixed/secret"]), Ok(1));

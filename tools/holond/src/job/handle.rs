@@ -1,12 +1,14 @@
 //! The state that the modules of this folder share.
 
 use super::address::recovery;
+use super::init_handle::InitHandle;
 use super::inits::Inits;
 use super::lifecycle::{exec, fence, loss, lost_memory, rivals};
 use super::stdio::session::Sessions;
 use super::stdio::streams::Restartables;
 use super::supervisor::Supervisor;
 use super::{aliases, mirror, requests};
+use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::host::ps::Commands;
 use crate::node::Node;
@@ -14,6 +16,8 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, OnceLock};
+
+type CreateStubs = Box<dyn Fn(&JobRecord, &InitHandle) -> anyhow::Result<()> + Send + Sync>;
 
 /// What this node has of jobs, apart from their replicated records.
 pub(crate) struct Jobs {
@@ -30,6 +34,8 @@ pub(crate) struct Jobs {
     /// Writes back the carried directories of a job whose processes have exited. It returns false
     /// if another thread is busy with them.
     pub(crate) deliver_results: OnceLock<Box<dyn Fn(u32) -> bool + Send + Sync>>,
+    /// Completes the root of a portable job that starts here.
+    pub(crate) create_stubs: OnceLock<CreateStubs>,
     /// Held while a login looks for its job or creates it.
     pub(super) login_turns: crate::host::turns::Turns,
     pub(super) mirror: mirror::Mirror,
@@ -60,6 +66,7 @@ impl Jobs {
             absences: Default::default(),
             memory_victims: lost_memory::Victims::default(),
             deliver_results: Default::default(),
+            create_stubs: Default::default(),
             login_turns: Default::default(),
             mirror: mirror::Mirror::default(),
             pids: Default::default(),

@@ -1,12 +1,15 @@
 //! The life cycle of jobs on this node: their inits, processes, streams and logs. The records that
 //! every node replicates are in [`crate::cluster`].
 
+pub(crate) mod absent;
 mod activity;
 pub(crate) mod address;
 mod admission;
 mod aliases;
 pub(crate) mod carried;
 pub(crate) mod checks;
+pub(crate) mod environments;
+mod given;
 mod handle;
 pub(crate) mod init_handle;
 pub(crate) mod inits;

@@ -73,6 +73,8 @@ pub(crate) fn ensure_init(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<Arc<In
                     log,
                     carried,
                     scratch: scratch(record),
+                    software: super::given::software_for_start(jobs, record),
+                    user: Some(Box::new(record.account.clone())),
                     has_node_etc: true,
                     shared_etc: None,
                     will_return: false,
@@ -193,6 +195,12 @@ fn create(
     };
     let watch = |()| if account.is_tenant { shortage::watch(job, init.pid) } else { Ok(()) };
     let registered = register(jobs, &init, record, restored.is_some());
+    // A service has declared its files, and a sandbox must not learn of any others.
+    let needs_stubs = matches!(&config.view, View::Portable(it) if it.arrival.is_none())
+        && !record.is_service()
+        && account.sandbox.is_none();
+    let create_stubs = jobs.create_stubs.get().filter(|_| needs_stubs);
+    let registered = registered.and_then(|()| create_stubs.map_or(Ok(()), |it| it(record, &init)));
     if let Err(error) = registered.and_then(copy_aliases).and_then(connect).and_then(watch) {
         end::clear_away(&[instance], QUERY_TIME);
         return Err(error);

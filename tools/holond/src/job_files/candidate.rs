@@ -2,11 +2,13 @@
 
 use super::blocked::{Blocked, Cause};
 use super::links::{self, Link, SharedNames};
+use super::ordinary::environments::Environments;
 use super::ordinary::plan::Plan;
 use crate::cluster::record::JobRecord;
 use crate::host::cgroup;
 use crate::host::mounts::NfsMount;
 use crate::init::portable::below;
+use crate::init::software::Software;
 use crate::job::init_handle::InitHandle;
 use crate::kernel::{relocation, Device};
 use holon_uapi::proc::CAUSE_IN_GROUP;
@@ -23,6 +25,12 @@ pub(crate) struct Candidate {
     pub(crate) init: Arc<InitHandle>,
     pub(crate) device: Arc<Device>,
     pub(crate) nfs: Vec<NfsMount>,
+    /// What it sees read-only. [`super::software::needs`] adds what it takes along of that.
+    pub(crate) software: Software,
+    /// The further software of an ordinary job.
+    pub(crate) environments: Environments,
+    /// Whether it is being saved in a file, which has its places as carried directories.
+    pub(crate) is_exported: bool,
     /// What it takes along, if it is an ordinary job that leaves with its files.
     pub(crate) plan: Option<Plan>,
     /// The result of [`Self::links`], once it is frozen for the last time.

@@ -85,7 +85,7 @@ impl Cache {
     }
 }
 
-fn hash(file: &File) -> io::Result<u128> {
+pub(crate) fn hash(file: &File) -> io::Result<u128> {
     let (mut hasher, mut buffer, mut offset) = (Xxh3::new(), vec![0; 256 << 10], 0);
     loop {
         match file.read_at(&mut buffer, offset)? {

@@ -17,6 +17,7 @@ use super::digest::FileDigest;
 use super::links::{is_deleted, Link};
 use super::{encrypted, JobFiles};
 use crate::cluster::record::JobRecord;
+use crate::init::carried::is_reserved;
 use crate::init::portable::{below, SYSTEM};
 use crate::rpc::request;
 use anyhow::{Context, Result};
@@ -39,7 +40,7 @@ request!(ProvideSoftware => Vec<Provided>, urgent);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Provided {
-    /// The receiver's own file has the same content.
+    /// The file that the job will see there has the same content.
     Own,
     Copy,
     /// The sender has to write the content to the copy.
@@ -61,12 +62,20 @@ fn is_system_path(path: &Path) -> bool {
 fn is_copied(file: &UsedFile, copies_etc: bool) -> bool {
     let path = file.path();
     let may_differ = is_deleted(path) || is_software(path) && !(copies_etc && is_in_etc(path));
+    // A daemon's cache, which the root of a portable job lacks.
+    let is_cache = is_system_path(path) && !is_software(path) && !file.is_written;
     // A copy from an exported checkpoint belongs to the job's user, who cannot change it.
-    path.starts_with(COPIES_DIR) || may_differ && may_be_copied(file.owner.0, file.mode)
+    [COPIES_DIR, RETURNED_COPIES_DIR].iter().any(|top| path.starts_with(top))
+        || may_differ && may_be_copied(file.owner.0, file.mode)
+        || is_cache && is_reserved(path) && file.mode & libc::S_IROTH != 0
 }
 
 fn is_in_etc(path: &Path) -> bool {
     path.starts_with("/etc")
+}
+
+fn is_place(job: &Candidate, path: &Path) -> bool {
+    job.software.places.iter().any(|it| it.path() == path)
 }
 
 /// The system files of a job that is portable, or about to be, except for the known ones.
@@ -74,8 +83,21 @@ fn find(job: &Candidate, is_known: impl FnMut(&Link) -> bool) -> Result<Vec<Foun
     let carried =
         [job.carried_paths(), crate::job::namespaces::scratch(&job.record).paths].concat();
     let is_carried = |path: &Path| carried.iter().any(|top| path.starts_with(top));
-    let is_system = |path: &Path| is_deleted(path) || is_system_path(path) && !is_carried(path);
+    let is_system = |path: &Path| match job.software.present().any(|it| path.starts_with(it.path()))
+    {
+        _ if is_deleted(path) => true,
+        // An exported checkpoint has the directories among its places, but not the single files.
+        true => !job.is_exported || !job.software.takes(path) || is_place(job, path),
+        false => is_system_path(path) && !is_carried(path),
+    };
     let mut all = survey::find_unless(job, is_system, is_known)?;
+    let is_left = |path: &Path| {
+        job.software.present().any(|it| path.starts_with(it.path())) && !job.software.takes(path)
+    };
+    if let Some(new) = all.iter().find(|it| is_left(&it.path)) {
+        let why = format!("it has begun to use {}", new.path.display());
+        return Err(Blocked::new(Cause::Change, why).fix("try again"));
+    }
     // The new home would open its own pipe of that name, which other programs may be using.
     if let Some(pipe) = all.iter().find(|it| it.data.file_type().is_fifo()) {
         let why = format!("it has the named pipe {} open", pipe.path.display());
@@ -100,7 +122,8 @@ fn list(it: &JobFiles, job: &Candidate) -> Result<Vec<(UsedFile, File)>, Blocked
 /// The digests of the files that a node must have to become the job's home.
 pub(crate) fn required(it: &JobFiles, job: &Candidate) -> Result<Vec<FileDigest>, Blocked> {
     let all = if job.record.copies_files() { list(it, job)? } else { Vec::new() };
-    let own = all.iter().filter(|(file, _)| !is_copied(file, true) && !is_in_etc(file.path()));
+    let goes_along = |path: &Path| is_software(path) || job.software.takes(path);
+    let own = all.iter().filter(|(file, _)| !is_copied(file, true) && !goes_along(file.path()));
     Ok(own.filter_map(|(file, _)| file.digest()).collect())
 }
 
@@ -133,8 +156,12 @@ impl<'a> Provider<'a> {
         let (all, job) = (list(self.it, self.job)?, self.job.record.job);
         // A service gets the new home's `/etc`, which may differ.
         let copies_etc = !self.job.record.is_service();
-        let is_new =
-            |file: &UsedFile| is_copied(file, copies_etc) && !self.provided.contains_key(file);
+        // The original of a place may have changed when the job returns to it.
+        let is_new = |file: &UsedFile| {
+            (is_copied(file, copies_etc)
+                || self.job.software.takes(file.path()) && !file.is_written)
+                && !self.provided.contains_key(file)
+        };
         let new: Vec<_> = all.iter().filter(|(file, _)| is_new(file)).collect();
         if !new.is_empty() {
             let files = new.iter().map(|(file, _)| file.clone()).collect();
@@ -173,7 +200,9 @@ fn provide(it: &JobFiles, job: u32, file: &UsedFile) -> Result<Provided> {
     let digest = file.digest().context("it has no content")?;
     let place = store::place(it, job, copy.path())?;
     // The module prefers a copy, so one from an earlier request has to be brought up to date.
-    if !place.exists() && it.digests.compare(Path::new("/"), &[digest]).is_ok() {
+    let init = it.jobs.inits.get(job).context("it has no namespaces for the job")?;
+    let root = format!("/proc/{}/root", init.pid);
+    if !place.exists() && it.digests.compare(Path::new(&root), &[digest]).is_ok() {
         return Ok(Provided::Own);
     }
     store::create(&place, &copy)?;

@@ -13,7 +13,9 @@ pub(crate) mod etc;
 pub(crate) mod kernel_state;
 pub(crate) mod libraries;
 pub(crate) mod links;
+pub(crate) mod nfs;
 pub(crate) mod ordinary;
+pub(crate) mod packages;
 pub(crate) mod software;
 pub(crate) mod stubs;
 
@@ -52,7 +54,8 @@ pub(crate) struct JobFiles {
     carried: carry::State,
     pub(crate) digests: digest::Cache,
     pub(crate) etc: etc::Shared,
-    pub(crate) software: software::Checked,
+    packages: packages::Checked,
+    software: software::State,
     /// Held from the decision that a file is not needed until it is gone.
     pub(crate) sweeping: Mutex<()>,
 }
@@ -67,6 +70,7 @@ impl JobFiles {
             carried: Default::default(),
             digests: Default::default(),
             etc: Default::default(),
+            packages: Default::default(),
             software: Default::default(),
             sweeping: Default::default(),
         });
@@ -75,7 +79,11 @@ impl JobFiles {
         kernel_state::transfer::register(&handle);
         libraries::register(&handle);
         ordinary::writers::register(&handle);
-        software::register(&handle);
+        nfs::register(&handle);
+        packages::register(&handle);
+        software::needs::register(&handle);
+        software::policy::register(&handle);
+        software::transfer::register(&handle);
         stubs::register(&handle);
         handle
     }

@@ -63,7 +63,7 @@ pub(crate) fn filtered(
         _ => &mut [],
     };
     for row in jobs.iter_mut().filter(|row| !caller.is_root() && !own(row.job)) {
-        row.carried.clear();
+        (row.carried, row.read_only, row.unavailable, row.restore_obstacle) = Default::default();
         row.checkpoint_failure.iter_mut().for_each(|it| it.reason = None);
     }
     if let (Reply::Events(list), false) = (&mut reply, caller.is_root()) {

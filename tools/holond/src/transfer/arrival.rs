@@ -6,6 +6,7 @@ use crate::host::mounts::NfsMount;
 use crate::init::carried::CarriedMount;
 use crate::init::portable::below;
 use crate::init::proto::{Arrival, Portable};
+use crate::init::software::Software;
 use crate::job::lifecycle::end;
 use crate::job_files::libraries::store::create_root;
 use anyhow::{Context, Result};
@@ -26,6 +27,7 @@ pub(crate) fn portable_view(
     record: &JobRecord,
     nfs: Vec<NfsMount>,
     carried: Vec<CarriedMount>,
+    software: Software,
 ) -> Result<Portable> {
     let root = if record.account.is_tenant {
         let parent = crate::job::carried::Place::parent_of(&it.node, record);
@@ -44,6 +46,8 @@ pub(crate) fn portable_view(
         nfs,
         log,
         carried,
+        software,
+        user: Some(Box::new(record.account.clone())),
         has_node_etc: record.is_service(),
         shared_etc: None,
         will_return,

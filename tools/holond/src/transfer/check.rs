@@ -5,11 +5,14 @@ use crate::cluster::record::files::Location;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::{mounts, text};
 use crate::init::portable::{below, MOUNT_TABLE};
+use crate::init::software::Software;
 use crate::job::init_handle::InitHandle;
 use crate::job::inventory;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
-use crate::job_files::ordinary::{plan, writers};
+use crate::job_files::ordinary::{environments, plan, writers};
+use crate::job_files::software::needs::{self, Budget};
+use crate::job_files::Audience;
 use crate::kernel::blockers::Refusal;
 use crate::migrate::tree;
 use holon_api::{ProcessId, ProcessState};
@@ -34,7 +37,7 @@ const MIGRATION_PATIENCE: Duration = Duration::from_secs(60)
 pub(crate) fn for_checkpoint(
     it: &Transfers,
     job: u32,
-    requester: u32,
+    (requester, audience): (u32, Audience),
     reset_connections: bool,
 ) -> Result<Candidate, Blocked> {
     let mut candidate = of_job(it, job, true)?;
@@ -43,25 +46,38 @@ pub(crate) fn for_checkpoint(
         let why = "it has left its node together with jobs that share its files";
         return Err(Blocked::new(Cause::Job, why).fix("try again when it has returned"));
     }
+    candidate.is_exported = audience == Audience::User;
     candidate.record.reset_connections |= reset_connections;
     of_processes(it, &candidate, requester)?;
-    add_plan(it, &mut candidate)?;
+    let budget = if candidate.is_exported { Budget::EXPORTED } else { Budget::SHARED };
+    add_plan(it, &mut candidate, budget)?;
+    if !candidate.is_exported {
+        needs::describe_installation(&it.files, &mut candidate)?;
+    }
     Ok(candidate)
 }
 
-/// This lists directories, which the job's inotify instances would report if the module had not
-/// inspected them yet.
-pub(crate) fn add_plan(it: &Transfers, job: &mut Candidate) -> Result<(), Blocked> {
-    if job.record.files == Location::Leaving {
-        job.written_elsewhere = writers::written_elsewhere(&it.files, job);
-        job.written = writers::written_by(&it.files, job);
-        job.plan = Some(plan::make(job, None)?);
+/// Chooses the places and the files that go with a job. This lists directories, which the job's
+/// inotify instances would report if the module had not inspected them yet.
+pub(crate) fn add_plan(it: &Transfers, job: &mut Candidate, budget: Budget) -> Result<(), Blocked> {
+    if job.record.files != Location::Leaving {
+        // A portable job cannot wait for its places, whatever the deadline of its move.
+        let budget = if job.is_exported { budget } else { Budget::SHARED };
+        return needs::describe(&it.files, job, budget);
     }
+    job.written_elsewhere = writers::written_elsewhere(&it.files, job);
+    job.written = writers::written_by(&it.files, job);
+    environments::add(&it.files, job, budget)?;
+    job.plan = Some(plan::make(job, None)?);
     Ok(())
 }
 
 pub(crate) fn of_job(it: &Transfers, job: u32, takes_files: bool) -> Result<Candidate, Blocked> {
     let mut candidate = of_record(it, job, takes_files)?;
+    if candidate.record.is_portable() {
+        let seen = Software::of_init(candidate.init.pid);
+        candidate.software = seen.map_err(|error| Blocked::new(Cause::Job, error))?;
+    }
     add_mounts(&mut candidate).map(|_| candidate)
 }
 
@@ -119,6 +135,9 @@ fn of_record(it: &Transfers, job: u32, takes_files: bool) -> Result<Candidate, B
         init,
         device,
         nfs: Vec::new(),
+        software: Software::default(),
+        environments: Default::default(),
+        is_exported: false,
         plan: None,
         frozen_links: OnceLock::new(),
         remote_sockets: HashSet::new(),

@@ -54,15 +54,19 @@ const DAEMON: &[(&str, &str)] = &[
     ("checkpoint/", "export replicas save restore sections"),
     (
         "checkpoint/replicas/",
-        "requests resume rehearsal keeper seed commit stream state copies notes share disk",
+        "requests resume rehearsal keeper seed commit vetting stream state copies notes share disk",
     ),
     ("checkpoint/save/", "baseline memory appended mappings room"),
     ("checkpoint/restore/", "draft saved processes limits rights"),
     ("transfer/", "ports turns arrival gather terminal check"),
     (
         "job_files/",
-        "carry kernel_state disk_node libraries software ordinary stubs arriving etc copy digest \
-         encrypted candidate links blocked",
+        "carry kernel_state disk_node libraries nfs ordinary software packages stubs arriving etc \
+         copy digest encrypted candidate links blocked",
+    ),
+    (
+        "job_files/software/",
+        "upkeep policy needs transfer build store catalog walk watch listing",
     ),
     ("service/", "commands notify health volumes control change trial runs settings admission"),
     ("service/notify/", "findings delivery hook"),
@@ -83,6 +87,7 @@ const DAEMON_EXCEPTIONS: &[(&str, &str)] = &[
     ("job_files/arriving", "job_files/kernel_state/transfer"),
     ("job_files/arriving", "job_files/stubs"),
     ("job_files/candidate", "job_files/ordinary/plan"),
+    ("job_files/candidate", "job_files/ordinary/environments"),
     // One lock covers the cluster's state, and these modules have queries on it.
     ("cluster/nodes/guests", "cluster/state"),
     ("cluster/nodes/vitals", "cluster/state"),

@@ -6,6 +6,7 @@
 use super::copies::{self, Prefer};
 use super::share::Bounded;
 use super::state::{Chain, Live, Timer, Work};
+use super::vetting::{self, Choice, Placed};
 use super::{disk, stream};
 use crate::checkpoint::save::Saved;
 use crate::cluster::failover::takeover;
@@ -80,7 +81,7 @@ pub(crate) fn store(
         if job.checkpoints.tandem {
             chain.writer.sync().map_err(failed)?;
         }
-        stored.holders = replicate(cluster, job, &stored, previous, progress).map_err(failed)?;
+        replicate(cluster, job, &mut stored, previous, progress).map_err(failed)?;
         progress("recording the checkpoint".into());
         // Replies have waited long enough for the first checkpoint of a file.
         let is_first = stored.number == stored.file.first;
@@ -117,6 +118,9 @@ fn describe(job: &JobRecord, saved: &Saved) -> Stored {
         relies: Some(saved.cpu.relies.bits()),
         is_mixed: saved.cpu.is_mixed,
         restores: inherited_restores(job),
+        trees: saved.trees.clone(),
+        // It still holds in a stream, whose holders and software stay the same.
+        obstacle: job.restore_obstacle().cloned(),
         ..Stored::default()
     }
 }
@@ -154,7 +158,7 @@ fn end_of_stream(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Stored> {
         let has = |slot| copies::has(cluster, slot, job.job, &last, true).unwrap_or(false);
         let mut sound = last.clone();
         sound.holders.retain(|slot| *slot == cluster.node.own() || has(*slot));
-        last.holders = replicate(cluster, job, &last, Some(&sound), &drop)?;
+        replicate(cluster, job, &mut last, Some(&sound), &drop)?;
     }
     Ok(last)
 }
@@ -209,7 +213,7 @@ pub(crate) fn adopt(
     progress: Progress<'_>,
 ) -> Result<Stored> {
     let previous = job.checkpoints.last.as_ref().filter(|last| last.file == stored.file);
-    stored.holders = replicate(cluster, job, &stored, previous, progress)?;
+    replicate(cluster, job, &mut stored, previous, progress)?;
     publish(cluster, job, stored)
 }
 
@@ -223,9 +227,8 @@ pub(super) fn prepare(
     let file = chain.file;
     let seed = fill(&mut chain.writer).and_then(|()| {
         let Commit { len, digest } = chain.writer.commit()?;
-        let seed = Stored { file, len, digest, total_bytes: len, ..Stored::default() };
-        let holders = replicate(cluster, job, &seed, None, &drop)?;
-        Ok(Stored { holders, ..seed })
+        let mut seed = Stored { file, len, digest, total_bytes: len, ..Stored::default() };
+        replicate(cluster, job, &mut seed, None, &drop).map(|()| seed)
     });
     chain.seed = Some(seed.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?);
     Ok(chain)
@@ -268,19 +271,24 @@ fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Chain> {
     Ok(Chain { file, writer, memo: Default::default(), seed: None })
 }
 
-/// Copies a new checkpoint to another node, and returns its holders. `previous` is the part of its
+/// Copies a new checkpoint to another node, and notes its holders. `previous` is the part of its
 /// file that has been copied before.
 fn replicate(
     cluster: &Cluster,
     job: &JobRecord,
-    new: &Stored,
+    new: &mut Stored,
     previous: Option<&Stored>,
     progress: Progress<'_>,
-) -> Result<Vec<u32>> {
+) -> Result<()> {
     let (own, present) = (cluster.node.own(), job.checkpoints.holders());
     let preferred = previous.map_or(present, |it| it.holders.as_slice());
-    let (holders, errors) =
-        copies::place(cluster, (job, new), (preferred, Prefer::Present), |slot| {
+    // The replies of a tandem job would wait for the checks, which the repairs make instead.
+    let is_alike = |last: &&Stored| job.checkpoints.tandem && last.trees == new.trees;
+    let vetted = job.checkpoints.last.as_ref().filter(is_alike).map_or(&[][..], |it| &it.holders);
+    let searches = job.restore_obstacle().is_none();
+    let choice = Choice { present: preferred, prefer: Prefer::Present, vetted, searches };
+    let Placed { holders, errors, obstacle } =
+        vetting::place(cluster, (job, new), &choice, progress, |slot| {
             let send = |start| copies::send(cluster, job.job, new, (slot, start), progress);
             let has = |last: &Stored| copies::has(cluster, slot, job.job, last, false);
             match previous.filter(|it| it.holders.contains(&slot)) {
@@ -304,7 +312,8 @@ fn replicate(
         errors.join("; ")
     );
     errors.iter().for_each(|it| log::info!("job {}: cannot store a replica: {it}", job.job));
-    Ok(holders)
+    (new.holders, new.obstacle) = (holders, obstacle);
+    Ok(())
 }
 
 /// Puts a checkpoint into the record of the run `job`, and has a majority store that. This closes
@@ -397,8 +406,11 @@ pub(super) fn repair(
     if !sound.contains(&cluster.node.own()) {
         work.chain = None;
     }
-    let (mut holders, errors) =
-        copies::place(cluster, (job, last), (&sound, Prefer::Cpu), |slot| {
+    let (vetted, searches) =
+        (if verify { &[] } else { &sound[..] }, verify || last.obstacle.is_none());
+    let choice = Choice { present: &sound, prefer: Prefer::Cpu, vetted, searches };
+    let Placed { mut holders, errors, obstacle } =
+        vetting::place(cluster, (job, last), &choice, &drop, |slot| {
             ensure!(!silent.contains(&slot), "{} does not respond", cluster.node.config.name(slot));
             let mut has_copy = sound.contains(&slot);
             for from in &sound {
@@ -412,8 +424,12 @@ pub(super) fn repair(
         // They may come back with their copies.
         holders.extend(silent);
     }
-    if holders != last.holders || !last.is_committed {
-        publish(cluster, job, Stored { holders, ..last.clone() })?;
+    if obstacle.is_some() && last.obstacle.is_none() {
+        // No node may have the software of this checkpoint any more.
+        work.next_checkpoint = Timer::default();
+    }
+    if holders != last.holders || obstacle != last.obstacle || !last.is_committed {
+        publish(cluster, job, Stored { holders, obstacle, ..last.clone() })?;
     }
     ensure!(is_complete || errors.is_empty(), "{}", errors.join("; "));
     Ok(())

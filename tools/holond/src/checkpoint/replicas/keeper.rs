@@ -6,7 +6,9 @@ use crate::checkpoint::save;
 use crate::checkpoint::Checkpoints;
 use crate::cluster::failover::takeover;
 use crate::cluster::nodes::code;
-use crate::cluster::record::checkpoints::{self, unsuitable_replica, Stored, COPIES, NODES_MIN};
+use crate::cluster::record::checkpoints::{
+    self, unsuitable_replica, Stored, Unprotected, COPIES, NODES_MIN,
+};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::tasks;
 use crate::job::logs::held;
@@ -159,7 +161,7 @@ fn check_if_due(it: &Checkpoints, job: u32, work: &mut Work) {
     if let Err(error) = commit::repair(&it.cluster, &record, work, verify) {
         log::info!("cannot replace a copy of the checkpoint of job {job}: {error:#}");
     }
-    warn_of_cpu(it, job, work);
+    warn_of_replica(it, job, work);
     work.next_check = Timer::after(CHECK_TIME);
     if verify {
         work.next_scrub = Timer::after(SCRUB_TIME.max(began.elapsed() * SCRUB_FACTOR));
@@ -179,11 +181,14 @@ fn note_unknown_code(it: &Checkpoints, record: &JobRecord) -> Option<JobRecord> 
     (new != 0).then(|| it.cluster.change_job(record.job, |now| now.cpu.exposed |= new))?
 }
 
-/// Logs an event when a job's replica has come to be on a node whose CPU does not suit it.
-fn warn_of_cpu(it: &Checkpoints, job: u32, work: &mut Work) {
+/// Logs an event when a job's replica has come to be on a node that does not suit it.
+fn warn_of_replica(it: &Checkpoints, job: u32, work: &mut Work) {
     let now = {
         let state = it.cluster.state();
-        state.jobs.get(job).and_then(|record| unsuitable_replica(&state, &it.node.config, record))
+        let refused =
+            |it: &JobRecord| it.restore_obstacle().map(|_| Unprotected::Unrestorable(job));
+        let record = state.jobs.get(job);
+        record.and_then(|job| unsuitable_replica(&state, &it.node.config, job).or(refused(job)))
     };
     if let Some(why) = now.as_ref().filter(|_| now != work.unsuitable_replica) {
         let (kind, reason) = (EventKind::JobUnprotected.into(), Some(why.to_string()));
@@ -258,7 +263,7 @@ pub(super) fn store_now(
     if record.failing.is_some() {
         it.cluster.change_job(job, |record| record.failing = None);
     }
-    warn_of_cpu(it, job, work);
+    warn_of_replica(it, job, work);
     // A tandem job must not fill the event log.
     if record.checkpoints.tandem && !has_recovered && stored.holders == record.checkpoints.holders()
     {

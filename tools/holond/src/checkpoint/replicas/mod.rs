@@ -22,6 +22,7 @@ mod seed;
 pub(crate) mod share;
 pub(crate) mod state;
 mod stream;
+mod vetting;
 
 pub(crate) use keeper::{sweep, tick};
 pub(crate) use state::State;

@@ -99,7 +99,16 @@ impl Nodes {
             let (len, packets) = (bytes.len() as u64, PacketMark::default());
             let log = LogMark { len, ..LogMark::default() };
             let cpu = SavedCpu { relies: set("abm aes"), is_mixed: false };
-            Ok(Saved { commit, pause_us: 1, total_bytes: len, log_len: 0, log, packets, cpu })
+            Ok(Saved {
+                commit,
+                pause_us: 1,
+                total_bytes: len,
+                log_len: 0,
+                log,
+                packets,
+                cpu,
+                trees: None,
+            })
         })
     }
 

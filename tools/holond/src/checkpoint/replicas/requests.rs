@@ -1,6 +1,6 @@
 //! The requests that store and restore a job's checkpoint.
 
-use super::{copies, keeper, resume, stream};
+use super::{copies, keeper, resume, stream, vetting};
 use crate::checkpoint::Checkpoints;
 use crate::cluster::requests::{AbandonArrival, ResumeJob};
 use crate::rpc::request;
@@ -36,6 +36,7 @@ pub(crate) fn register(handle: &Arc<Checkpoints>) {
     let handlers = &handle.cluster.handlers;
     copies::register(&handle.cluster);
     stream::register(&handle.cluster);
+    vetting::register(handle);
     crate::job::logs::final_log::register(&handle.cluster);
     handlers.add(handle, |it, StoreCheckpoint { job, requester, reset_connections }, _| {
         let entry = it.replicas.entry(job);

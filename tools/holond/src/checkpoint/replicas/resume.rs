@@ -75,7 +75,7 @@ pub(super) fn take_over(
         Err(why @ (Missing::ForGood | Missing::InDoubt(_))) => return give_up(&why.to_string()),
         Err(why) => return Ok(decline(it, job, work, why.to_string())),
     };
-    if let Err(error) = restore::check_run(it, &reader, &before) {
+    if let Err(error) = restore::prepare_run(it, &reader, &before, progress) {
         return Ok(decline(it, job, work, error.why));
     }
     // That may have taken long enough for the job to be killed, or to be taken over elsewhere.
@@ -161,7 +161,7 @@ pub(super) fn roll_back(
     }
     let sealed = stream::seal(&it.cluster, &before, previous).ok_or_else(has_none)?;
     let (last, reader) = sealed.obtain(&it.cluster, progress).map_err(refuse)?;
-    restore::check_run(it, &reader, &before)?;
+    restore::prepare_run(it, &reader, &before, progress)?;
     let turn = it.transfers.outgoing.take_turn(job);
     let _turn = turn.ok_or_else(|| refuse("it is being moved or saved").fix("try again"))?;
     if !it.cluster.has_quorum() {

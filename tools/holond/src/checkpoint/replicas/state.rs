@@ -52,7 +52,7 @@ pub(crate) struct Work {
     /// The checkpoint that a restore has shown not to suit this node's CPU, with the reason. It
     /// applies to all runs of the job.
     pub(super) misfit: Option<(u64, String)>,
-    /// What the CPU of the replica lacks, once that has been logged.
+    /// Why the replica is unsuitable, once that has been logged.
     pub(super) unsuitable_replica: Option<Unprotected>,
     /// The CPUs of the lenders that did not get the job, once that has been logged.
     pub(crate) unsuitable_lenders: Vec<Features>,

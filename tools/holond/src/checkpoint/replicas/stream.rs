@@ -82,6 +82,7 @@ pub(super) fn abandoned(job: &JobRecord, live: Option<&Live>) -> Option<Stream> 
 pub(super) fn takes(cluster: &Cluster, job: &JobRecord, live: &Live, new: &Stored) -> bool {
     let is_continued = |last: &Stored| {
         last.file == new.file
+            && last.trees == new.trees
             && last.holders == live.stream.witnesses
             && (last.log.generation, last.log.start) == (new.log.generation, new.log.start)
     };

@@ -2,7 +2,7 @@
 //! would be refused neither replaces a good one nor ends its job.
 //!
 //! The free memory and disk space, the mounts and the network of the restoring node are not known
-//! yet. A user can correct those, or choose another node.
+//! yet. The node with a replica checks those itself.
 
 use super::device;
 use super::processes::{Processes, RESERVE_DIVISOR};
@@ -11,6 +11,8 @@ use crate::checkpoint::sections;
 use crate::checkpoint::Checkpoints;
 use crate::cluster::record::fit::SavedCpu;
 use crate::cluster::record::JobRecord;
+use crate::job_files::candidate::Candidate;
+use crate::job_files::software::needs::Located;
 use crate::job_files::Audience;
 use crate::kernel::save::Frozen;
 use anyhow::{ensure, Result};
@@ -31,10 +33,11 @@ pub(crate) struct Known<'a> {
 pub(crate) fn check(
     it: &Checkpoints,
     writer: &Writer,
-    job: &JobRecord,
+    saving: &Candidate,
     audience: Audience,
     known: Option<Known<'_>>,
 ) -> Result<SavedCpu> {
+    let job = &saving.record;
     let encoded =
         known.as_ref().map(|it| [&it.frozen.manifests, &it.frozen.freeze_image].map(Vec::clone));
     let known = Cell::new(known);
@@ -50,7 +53,9 @@ pub(crate) fn check(
             false => Processes::read(&draft, saved),
         }
     };
-    let mut saved = Saved::read_with(&it.files.digests, &draft, &account, audience, &processes)?;
+    let software = if is_trusted { saving.software.clone() } else { Default::default() };
+    let (digests, located) = (&it.files.digests, Located { software, is_upgraded: false });
+    let mut saved = Saved::read_with(digests, &draft, &account, (audience, located), &processes)?;
     if !is_trusted {
         // Its user can get at least the limits with which the job was started.
         saved.confine(&account, &job.limits)?;

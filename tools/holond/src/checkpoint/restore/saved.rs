@@ -12,6 +12,7 @@ use crate::job::address;
 use crate::job_files::carry::restore::Files;
 use crate::job_files::digest::{path_of, Cache};
 use crate::job_files::libraries::restore::Software;
+use crate::job_files::software::needs::{self, Located};
 use crate::job_files::stubs::Continuity;
 use crate::job_files::{kernel_state, Audience};
 use crate::transfer::terminal;
@@ -31,6 +32,7 @@ pub(super) struct Saved<'a> {
     pub(super) audience: Audience,
     pub(super) job: sections::Job,
     pub(super) processes: Processes,
+    pub(super) located: Located,
     pub(super) software: Software,
     pub(super) files: Files,
     pub(super) state: kernel_state::stored::Saved,
@@ -39,13 +41,23 @@ pub(super) struct Saved<'a> {
 }
 
 impl<'a> Saved<'a> {
-    pub(super) fn read(
-        digests: &Cache,
+    /// Reads an exported file.
+    pub(super) fn read(digests: &Cache, reader: &'a Reader, account: &Account) -> Result<Self> {
+        let kind = (Audience::User, Located::default());
+        Self::read_with(digests, reader, account, kind, &|job| Processes::read(reader, job))
+    }
+
+    /// Reads one of the cluster's own checkpoints, whose software this node must have.
+    pub(super) fn read_trusted(
+        it: &Checkpoints,
         reader: &'a Reader,
         account: &Account,
-        audience: Audience,
     ) -> Result<Self> {
-        Self::read_with(digests, reader, account, audience, &|job| Processes::read(reader, job))
+        let software = reader.optional_section(needs::SECTION)?.unwrap_or_default();
+        let kind = (Audience::Cluster, needs::locate(&it.files, &software, account)?);
+        Self::read_with(&it.files.digests, reader, account, kind, &|job| {
+            Processes::read(reader, job)
+        })
     }
 
     /// Reads a stored checkpoint that a lender may have written. It is confined like an exported
@@ -57,7 +69,7 @@ impl<'a> Saved<'a> {
     ) -> Result<Self> {
         let account = job.command_account();
         ensure!(account.sandbox.is_some(), "the record of the job has no sandbox");
-        let mut saved = Self::read(&it.files.digests, reader, &account, Audience::User)?;
+        let mut saved = Self::read(&it.files.digests, reader, &account)?;
         saved.job.node = it.node.config.name(job.home);
         saved.files.bind(&it.files, job)?;
         saved.confine(&account, &job.limits).map(|()| saved)
@@ -67,12 +79,15 @@ impl<'a> Saved<'a> {
         digests: &Cache,
         reader: &'a Reader,
         account: &Account,
-        audience: Audience,
+        (audience, located): (Audience, Located),
         read_processes: &dyn Fn(&sections::Job) -> Result<Processes>,
     ) -> Result<Self> {
         let job = read_job(reader)?;
         let terminal = reader.optional_section::<terminal::State>(sections::TERMINAL)?;
-        let is_isolated = job.nfs.is_empty() && job.addresses.is_empty() && terminal.is_none();
+        let is_isolated = job.nfs.is_empty()
+            && job.unused_nfs.is_empty()
+            && job.addresses.is_empty()
+            && terminal.is_none();
         ensure!(
             account.sandbox.is_none() || is_isolated,
             "a job in a sandbox cannot have NFS mounts, an address or a terminal"
@@ -82,7 +97,8 @@ impl<'a> Saved<'a> {
             audience,
             processes: read_processes(&job)?,
             files: Files::read(reader, account, audience)?,
-            software: Software::read(reader, digests, account, audience)?,
+            software: Software::read(reader, digests, account, audience, &located.software)?,
+            located,
             state: kernel_state::stored::Saved::read(reader)?,
             continuity: Continuity::read(reader)?,
             terminal,
@@ -114,7 +130,7 @@ impl<'a> Saved<'a> {
 
     /// This node's mounts of the job's NFS directories.
     pub(super) fn nfs_mounts(&self, account: &Account) -> Result<Vec<NfsMount>> {
-        let wanted = &self.job.nfs;
+        let wanted = &Vec::from_iter(self.job.nfs.iter().chain(&self.job.unused_nfs));
         // Looking at a directory lets an automounter mount it.
         as_user(account, || {
             wanted.iter().for_each(|it| drop(std::fs::metadata(path_of(&it.path).join("."))));
@@ -124,7 +140,7 @@ impl<'a> Saved<'a> {
             ours.path() == path_of(&saved.path) && ours.source == saved.source
         };
         let ours = mounts::nfs_of("self")?;
-        for saved in wanted {
+        for saved in &self.job.nfs {
             let (source, path) = (&saved.source, path_of(&saved.path));
             let found = ours.iter().find(|it| is_same(it, saved));
             let found = found.with_context(|| format!("{source:?} is not mounted at {path:?}"))?;
@@ -144,7 +160,7 @@ fn read_job(reader: &Reader) -> Result<sections::Job> {
     let is_host = |it: &str| it.len() <= HOSTNAME_LEN_MAX && !it.contains(char::is_control);
     let is_valid = is_host(&job.hostname)
         && is_host(&job.node)
-        && job.nfs.len() <= MOUNTS_MAX
+        && job.nfs.len() + job.unused_nfs.len() <= MOUNTS_MAX
         && job.main_pid.cast_signed() > 1
         && job.status.is_none_or(|it| u8::try_from(it).is_ok());
     ensure!(is_valid, "its description of the job is invalid");

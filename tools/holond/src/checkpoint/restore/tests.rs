@@ -4,7 +4,6 @@ use super::processes::Processes;
 use super::saved::Saved;
 use crate::cluster::record::log_path;
 use crate::host::users::account;
-use crate::job_files::Audience;
 use ckpt::object::change::Span;
 use ckpt::object::fd::FileKind;
 use holon_checkpoint_file::Reader;
@@ -23,7 +22,7 @@ fn sample() -> Reader {
 
 fn read(reader: &Reader) -> Saved<'_> {
     let nobody = account("nobody").expect("everywhere");
-    let saved = Saved::read(&Default::default(), reader, &nobody, Audience::User);
+    let saved = Saved::read(&Default::default(), reader, &nobody);
     let mut saved = saved.expect("all sections are valid");
     saved.confine(&nobody, &[]).expect("within any user's rights");
     assert_eq!(saved.processes.images.manifests[0].creds.user.effective, nobody.uid);

@@ -6,6 +6,7 @@ use super::{JobRecord, JobState};
 use crate::cluster::state::State;
 use crate::config::Config;
 use crate::host::time::{age, now_rfc3339};
+use crate::init::software::TreeId;
 use holon_api::arg::shortened_to;
 use holon_api::rows::{CheckpointFailure, StoredCheckpoint};
 use holon_cluster_state::stream::{prevails, Numbered, Stream};
@@ -23,7 +24,7 @@ const TANDEM_OVERDUE_INTERVALS: u32 = 30;
 /// How long the user of a lost job has to restore it.
 const LOST_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How much of the cause of a failure the record keeps.
-const WHY_LEN_MAX: usize = 1024;
+pub(crate) const WHY_LEN_MAX: usize = 1024;
 
 /// The part of a job's record that concerns stored checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,6 +141,22 @@ pub(crate) struct Stored {
     /// Whether they have met different CPUs, so that release 0.2.0 cannot restore it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_mixed: bool,
+    /// The software that a restore needs. It is `None` for a checkpoint of a lender or of release
+    /// 0.3.0, which no replica is asked about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) trees: Option<Vec<Wanted>>,
+    /// Why the node with the replica could not restore it. Only the job's user and root may see it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) obstacle: Option<String>,
+}
+
+/// A tree that goes with a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Wanted {
+    pub(crate) id: TreeId,
+    /// Whether the job can do without it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_optional: bool,
 }
 
 /// Attempts that have failed to store the successor of one checkpoint. Another run or a later
@@ -267,6 +284,16 @@ impl JobRecord {
         failing.filter(|it| it.run == self.restarts() && committed <= it.after)
     }
 
+    /// Why its replica could not be restored, while that matters.
+    pub(crate) fn restore_obstacle(&self) -> Option<&String> {
+        self.checkpoints
+            .last
+            .as_ref()?
+            .obstacle
+            .as_ref()
+            .filter(|_| self.state() != JobState::Ended)
+    }
+
     /// What [`Self::failing`] becomes after another failure, unless it stays the same.
     pub(crate) fn with_failure(&self, why: &str) -> Option<Box<Failing>> {
         let why = shortened_to(why.split_whitespace().collect::<Vec<_>>().join(" "), WHY_LEN_MAX);
@@ -366,6 +393,8 @@ pub(crate) enum Unprotected {
     Overdue(u32),
     #[error("its replica is on an unsuitable CPU: {0}; a node like its home must be up")]
     Cpu(String),
+    #[error("the node with its replica could not restore it; `clusterctl job show {0}` says why")]
+    Unrestorable(u32),
 }
 
 /// Why a job with `--checkpoint-every` is unprotected, if it is.
@@ -389,7 +418,8 @@ pub(crate) fn unprotected(state: &State, config: &Config, job: &JobRecord) -> Op
         _ if job.state() == JobState::Fenced || !is_up(job.home) => Some(Unprotected::Waiting),
         1..COPIES => Some(Unprotected::NoReplica),
         _ if is_overdue => Some(Unprotected::Overdue(job.job)),
-        _ => unsuitable_replica(state, config, job),
+        _ => unsuitable_replica(state, config, job)
+            .or_else(|| last.obstacle.as_ref().map(|_| Unprotected::Unrestorable(job.job))),
     }
 }
 
@@ -510,6 +540,8 @@ mod tests {
         };
         let now = now_rfc3339();
         assert_eq!(verdict(3, on(&[0, 1], &now)), None);
+        let refused = on(&[0, 1], &now).map(|it| Stored { obstacle: Some("why".into()), ..it });
+        assert_eq!(verdict(3, refused), Some(Unprotected::Unrestorable(7)));
         assert_eq!(verdict(2, on(&[0, 1], &now)), Some(Unprotected::SmallCluster));
         assert_eq!(verdict(3, on(&[0, 2], &now)), Some(Unprotected::NoReplica));
         assert_eq!(verdict(3, on(&[2], &now)), Some(Unprotected::NoCopy));

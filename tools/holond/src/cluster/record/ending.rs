@@ -66,6 +66,7 @@ impl JobRecord {
         notes.extend(lost.iter().flat_map(|it| it.describe()).map(|it| format!("it {it}")));
         // The copies of a finishing job are still in use.
         notes.extend(self.results_note().filter(|_| self.state().is_over()));
+        notes.extend(self.given_notes());
         let log_error = self.ending().log_error.as_ref();
         notes.extend(log_error.map(|why| format!("its log is incomplete ({why})")));
         let has_failed = self.sync_error().is_some()

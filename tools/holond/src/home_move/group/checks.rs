@@ -87,18 +87,23 @@ pub(super) fn members(
     if group.opposite(it.node.own()) != Some(how.to) {
         return Err(check::inseparable(it, group));
     }
-    let joint = joint(it, all, group)?;
+    let joint = joint(it, all, group, how)?;
     let member = |record: &JobRecord| {
         let group = record.group.as_ref().unwrap_or(group);
         let how = LeaveHome { job: record.job, takes_files: true, stays_away: false, ..*how };
-        let part = Part { group, plan: joint.plan.as_ref() };
+        let part = Part { group, joint: &joint };
         check::of_part(it, &how, Some(part)).map_err(|stays| of_member(record.job, stays))
     };
     let members = all.iter().map(member).collect::<Result<_, _>>()?;
     Ok(Checked { group: group.clone(), members, joint })
 }
 
-fn joint(it: &HomeMoves, all: &[JobRecord], group: &Group) -> Result<Candidate, Blocked> {
+fn joint(
+    it: &HomeMoves,
+    all: &[JobRecord],
+    group: &Group,
+    how: &LeaveHome,
+) -> Result<Candidate, Blocked> {
     let open = |one: &JobRecord| {
         of_job(&it.transfers, one.job, true).map_err(|stays| of_member(one.job, stays))
     };
@@ -107,7 +112,7 @@ fn joint(it: &HomeMoves, all: &[JobRecord], group: &Group) -> Result<Candidate, 
     companions.sort_by(|one, other| other.record.started.cmp(&one.record.started));
     let mut joint = companions.pop().ok_or_else(|| Blocked::new(Cause::Job, "they have ended"))?;
     (joint.companions, joint.record.group) = (companions, Some(group.clone()));
-    add_plan(&it.transfers, &mut joint)?;
+    add_plan(&it.transfers, &mut joint, check::budget(how))?;
     // Those that follow the others get the copy that exists.
     let ahead = it.cluster.state().jobs.members(&group.id).into_iter().find(JobRecord::has_copies);
     if let Some((plan, ahead)) = joint.plan.as_mut().zip(ahead) {

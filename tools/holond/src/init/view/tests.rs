@@ -6,8 +6,8 @@ use serde_json::{json, Value};
 /// Mounts the two stores of a portable job below `root`.
 pub(crate) fn create_stores(root: &Path) -> Result<()> {
     let mut plan = Plan::new(root);
-    plan.store(&SCRATCH, 0o1777, &[], &Scratch::default());
-    plan.store(&CONFIGURATION, 0o755, &[], &Scratch::default());
+    plan.store(&SCRATCH, 0o1777, (&[], &[]), &Scratch::default());
+    plan.store(&CONFIGURATION, 0o755, (&[], &[]), &Scratch::default());
     plan.execute()
 }
 
@@ -24,9 +24,8 @@ fn describe(step: &Step<'_>) -> String {
         }
         Mode(mode) => format!("Mode({mode:o})"),
         Umask(mask) => format!("Umask({mask:o})"),
-        Nfs(_) | FreshNfs(_) | CarriedPoint(_) | Carried(_) | SandboxEtc(_) => {
-            format!("{step:?}").split('(').take(1).collect()
-        }
+        Nfs(_) | FreshNfs(_) | CarriedPoint(_) | Carried(_) | SandboxEtc(_) | Describe(_)
+        | Place(..) => format!("{step:?}").split('(').take(1).collect(),
         _ => format!("{step:?}"),
     }
 }
@@ -42,8 +41,15 @@ fn kinds() -> Result<Vec<(&'static str, Value, Option<Account>)>> {
     let user = crate::host::users::account("4000123")?;
     let tenant = Account { is_tenant: true, ..user.clone() };
     let service = json!({"nfs": nfs, "log": log, "carried": carried, "scratch": scratch});
-    let moved =
-        json!({"nfs": nfs, "log": log, "arrival": arrival, "copies": "/old", "will_return": true});
+    let stored = json!({"stored": "/tree"});
+    let places = [("/env", &stored), ("/tmp/env", &stored), ("/left", &json!("missing"))].map(
+        |(path, source)| json!({"path": path, "node": "a", "need": "certain", "source": source}),
+    );
+    let installation = json!({"tree": "system-ab", "release": 1, "source": stored});
+    let moved = json!({
+        "nfs": nfs, "log": log, "arrival": arrival, "copies": "/old", "will_return": true,
+        "software": {"installation": installation, "places": places}, "user": user,
+    });
     let lent = json!({"nfs": [], "log": log, "arrival": arrival, "shared_etc": "/detached"});
     let displaced = json!({"placeholders": "/stubs", "nfs": nfs, "log": log, "arrival": arrival});
     Ok(vec![

@@ -19,7 +19,7 @@ use crate::job::address::recovery;
 use crate::job::init_handle::{InitEvent, InitHandle};
 use crate::job::logs::held;
 use crate::job::requests::HasProcesses;
-use crate::job::{inits, lent, Jobs};
+use crate::job::{absent, inits, lent, Jobs};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::ProcessId;
 use std::sync::Arc;
@@ -91,6 +91,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
 /// or by the end of a failed move of the home, and only one of the calls then has an effect.
 pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
     let doubt = loss::collect(jobs, job);
+    absent::collect(jobs, job);
     let Some(record) = jobs.cluster.job(job) else { return };
     let lost = is_kill(status) && record.has_lost(pid);
     let code = if lost { holon_api::EXIT_NODE_LOST } else { status_code(status) };
@@ -178,6 +179,7 @@ pub(crate) fn finish_if_empty(jobs: &Arc<Jobs>, job: u32) {
     }
     // A node that still has the job has reported the exits of its orphans by now.
     loss::orphans::lose(jobs, job, |_| true);
+    absent::collect(jobs, job);
     if let Some(now) = jobs.cluster.job(job).filter(|it| restart::needs_rollback(jobs, it)) {
         return restart::roll_back(jobs, &now);
     }

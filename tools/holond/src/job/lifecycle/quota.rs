@@ -24,7 +24,13 @@ fn grant_len(record: &JobRecord) -> usize {
         return 0;
     }
     let command = record.is_service().then_some((&record.spec, &record.command));
-    let parts = (&record.account, &record.limits, &record.carried, &record.service, command);
+    let parts = (
+        &record.account,
+        &record.limits,
+        (&record.carried, &record.given),
+        &record.service,
+        command,
+    );
     FIXED_LEN + serde_json::to_vec(&parts).map_or(0, |json| json.len())
 }
 

@@ -4,7 +4,6 @@ pub(crate) use super::command::spawn;
 use super::{command, end, login, logout, periodic, quota, rivals};
 use crate::cluster::agreement::{number, upgrade};
 use crate::cluster::nodes::load;
-use crate::cluster::record::carried::Carried;
 use crate::cluster::record::checkpoints::Checkpoints;
 use crate::cluster::record::files::Location;
 use crate::cluster::record::life::{Event, Life, CURRENT_RUN};
@@ -16,6 +15,7 @@ use crate::host::tasks;
 use crate::host::time::now_rfc3339;
 use crate::host::users::Account;
 use crate::init::{sandbox, workspace};
+use crate::job::carried::Chosen;
 use crate::job::namespaces::ensure_init;
 use crate::job::requests::BindTrace;
 use crate::job::stdio::session::{self, Client, Purpose};
@@ -80,8 +80,8 @@ pub(crate) fn start(
         );
         return Err(cant(why).fix("check the file systems or sockets behind them, or use --detach"));
     }
-    let carried = crate::job::carried::choose(jobs, &mut spec, &account)?;
-    with_new_record(jobs, spec, &account, carried, |record, spec| {
+    let files = crate::job::carried::choose(jobs, &mut spec, &account)?;
+    with_new_record(jobs, spec, &account, files, |record, spec| {
         if let Some(id) = trace {
             // The trace itself reports a node that does not respond.
             let request = BindTrace { id, job: record.job, uid: account.uid };
@@ -126,17 +126,23 @@ pub(crate) fn with_new_record<T>(
     jobs: &Arc<Jobs>,
     spec: RunSpec,
     account: &Account,
-    carried: Vec<Carried>,
+    Chosen { carried, given }: Chosen,
     begin: impl FnOnce(&JobRecord, RunSpec) -> Result<T, ApiError>,
 ) -> Result<T, ApiError> {
-    if !carried.is_empty() {
-        let new = JobRecord { carried: carried.clone(), ..record(jobs, 0, &spec, account) };
+    let has_files = !carried.is_empty() || !given.is_empty();
+    if has_files {
+        let new = JobRecord {
+            carried: carried.clone(),
+            given: given.clone(),
+            ..record(jobs, 0, &spec, account)
+        };
         check_quota(jobs, &new)?;
     }
     let mut record = numbered(jobs, &spec, account);
     let job = record.job;
-    if !carried.is_empty() {
-        record = jobs.cluster.state().jobs.change(job, |it| it.carried = carried).unwrap_or(record);
+    if has_files {
+        let add = |it: &mut JobRecord| (it.carried, it.given) = (carried, given);
+        record = jobs.cluster.state().jobs.change(job, add).unwrap_or(record);
     }
     // Check only now that the record exists, so that a later loss of the quorum fences the job.
     let result = match spec.restart == Restart::Exec && jobs.cluster.others_may_decide(None) {
@@ -219,6 +225,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         files: if spec.portable { Location::Portable } else { Location::Local },
         carried: Vec::new(),
         group: None,
+        given: Default::default(),
         addresses: spec.addresses.clone(),
         hostname: None,
         moves: 0,

@@ -5,13 +5,15 @@ use super::survey::{self, Pass};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::host::restrictions::Restrictions;
 use crate::init::portable::{below, CONFIGURATION, SCRATCH};
+use crate::init::software::Place;
 use crate::job_files::blocked::{Blocked, Cause};
-use crate::job_files::candidate::Candidate;
+use crate::job_files::candidate::{link_to, Candidate};
 use crate::job_files::copy::listing::{Item, Listing};
 use crate::job_files::copy::scan::{Scan, Scanner};
 use crate::job_files::copy::stored::{save_content, update_content};
 use crate::job_files::copy::walk::Tree;
 use crate::job_files::copy::written::{Follower, Outlook};
+use crate::job_files::digest::path_of;
 use crate::job_files::JobFiles;
 use crate::job_files::{Audience, Progress};
 use anyhow::{Context, Result};
@@ -163,7 +165,33 @@ struct Saver<'a> {
     read_bytes: u64,
 }
 
-impl Saver<'_> {
+/// The entries of a tree as a part of another, in which it is at `top`.
+fn moved_below(top: &Path, listing: Listing<Content>) -> Listing<Content> {
+    let moved = |path: &Path| top.iter().chain(path).collect::<PathBuf>();
+    let entry = |(path, mut item): (PathBuf, Item<Content>)| {
+        item.same_as = item.same_as.map(|first| moved(path_of(&first)).as_os_str().into());
+        (moved(&path), item)
+    };
+    listing.into_iter().map(entry).collect()
+}
+
+impl<'a> Saver<'a> {
+    /// An exported checkpoint has to be complete by itself, so it has the job's places too.
+    fn places(&mut self) -> Result<Vec<(&'a Place, Listing<Content>)>> {
+        let (job, mut all) = (self.job, Vec::<(&Place, _)>::new());
+        for place in job.software.present().filter(|it| job.is_exported && it.tree.is_some()) {
+            let top = place.open(&job.record.account)?;
+            if top.metadata()?.is_dir()
+                && !all.iter().any(|it| place.path().starts_with(it.0.path()))
+            {
+                let tree = Tree::new(File::open(link_to(&top))?, place.path(), None);
+                let scan = Scan { is_frozen: false, ..Scan::ORIGINAL };
+                all.push((place, self.tree(place.path(), tree, scan)?));
+            }
+        }
+        Ok(all)
+    }
+
     /// `key` identifies the tree in the memo.
     fn tree(&mut self, key: &Path, mut tree: Tree, scan: Scan<'_>) -> Result<Listing<Content>> {
         if self.audience == Audience::User {
@@ -196,9 +224,16 @@ impl Saver<'_> {
 
     fn files(&mut self, pass: &Pass<'_>, is_frozen: bool) -> Result<StoredFiles> {
         let (it, job, mut files) = (self.it, self.job, StoredFiles::default());
+        let mut places = self.places()?;
         for carried in survey::directories(job) {
             let tree = survey::tree(it, job, &carried)?;
-            let listing = pass.with_scan(&carried, |scan| self.tree(carried.path(), tree, scan))?;
+            let mut listing =
+                pass.with_scan(&carried, |scan| self.tree(carried.path(), tree, scan))?;
+            for (place, inner) in
+                places.extract_if(.., |it| it.0.path().starts_with(carried.path()))
+            {
+                listing.extend(moved_below(place.path().strip_prefix(carried.path())?, inner));
+            }
             files.directories.push(StoredDirectory {
                 restrictions: Restrictions::of(&below(&job.root(), carried.path())),
                 path: carried.path,
@@ -207,6 +242,13 @@ impl Saver<'_> {
                 entries: entries(listing),
             });
         }
+        files.directories.extend(places.into_iter().map(|(place, listing)| StoredDirectory {
+            restrictions: Restrictions::of(&below(&job.root(), place.path())),
+            path: place.path.clone(),
+            node: Some(place.node.clone()),
+            is_partial: false,
+            entries: entries(listing),
+        }));
         if job.record.is_portable() {
             for tree in Tree::of_store(&job.root(), &SCRATCH)? {
                 let scan = Scan { is_frozen, ..Scan::ORIGINAL };

@@ -80,9 +80,14 @@ impl<'a> Pass<'a> {
     /// Calls `work` with the options for a scan of one directory.
     pub(super) fn with_scan<T>(&self, carried: &Carried, work: impl FnOnce(Scan<'_>) -> T) -> T {
         let plan = self.plan.as_ref().or(self.job.plan.as_ref());
+        let places = self.job.software.places.iter().filter(|_| carried.is_partial);
+        let places = Vec::from_iter(places.flat_map(|it| it.path().strip_prefix(carried.path())));
         work(Scan {
             is_frozen: self.is_frozen,
-            takes: &|path| plan.is_none_or(|plan| plan.takes(&carried.path().join(path))),
+            takes: &|path| match plan {
+                Some(plan) => plan.takes(&carried.path().join(path)),
+                None => !places.contains(&path),
+            },
             writers: &|| self.writers(),
             is_paused: &|inode| self.is_paused(inode),
             ..if carried.copy_on.is_some() { Scan::COPY } else { Scan::ORIGINAL }

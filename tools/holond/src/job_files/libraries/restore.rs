@@ -1,12 +1,12 @@
 //! The programs and libraries of a checkpoint. The job gets the saved version of each one that
 //! differs on this node, as in a move of its home.
 
-use super::save::{SystemFile, SYSTEM_FILES};
+use super::save::{SystemFile, MARKER, SYSTEM_FILES};
 use super::store::check_space;
 use crate::host::rights::as_user;
 use crate::host::users::Account;
-use crate::init::portable::below;
-use crate::init::sandbox;
+use crate::init::portable::{below, SERVICES, SYSTEM};
+use crate::init::{sandbox, software};
 use crate::job_files::digest::{path_of, Cache};
 use crate::job_files::Audience;
 use anyhow::{ensure, Context, Result};
@@ -39,24 +39,37 @@ pub(crate) struct Software {
 }
 
 impl Software {
+    /// `seen` is the software that the restored job gets.
     pub(crate) fn read(
         reader: &Reader,
         digests: &Cache,
         account: &Account,
         audience: Audience,
+        seen: &software::Software,
     ) -> Result<Self> {
         let mut all: Vec<SystemFile> = reader.unchecked_section(SYSTEM_FILES)?.unwrap_or_default();
         ensure!(all.len() <= FILES_MAX, "it lists more than {FILES_MAX} system files");
         let is_trusted = audience == Audience::Cluster;
         // Such a checkpoint brings its own `/etc`.
         let is_in_etc = |it: &SystemFile| is_trusted && path_of(&it.path).starts_with("/etc");
-        all.retain(|it| !is_in_etc(it) || it.content.is_some());
+        all.retain(|it| (!is_in_etc(it) || it.content.is_some()) && path_of(&it.path) != MARKER);
+        // Only root can enter the store.
+        let stored = |it: &SystemFile| seen.stored(path_of(&it.path));
+        all.retain(|it| !stored(it).is_some_and(|path| is_installed(it, &path, digests)));
+        let is_seen = |file: &SystemFile| {
+            let (path, tops) =
+                (path_of(&file.path), SYSTEM.iter().chain(&SERVICES).chain(&["/etc"]));
+            let mut tops = tops.map(Path::new).chain(seen.present().map(|it| it.path()));
+            stored(file).is_none() && tops.any(|top| path.starts_with(top))
+        };
+        let is_there =
+            |it: &SystemFile| is_seen(it) && is_installed(it, path_of(&it.path), digests);
         let is_hidden =
             |it: &SystemFile| account.sandbox.is_some() && !sandbox::shows(path_of(&it.path));
         // Most drafts of a tandem job have none, and its replies wait for this.
         if !all.is_empty() {
             as_user(account, || {
-                all.retain(|it| is_in_etc(it) || is_hidden(it) || !is_installed(it, digests));
+                all.retain(|it| is_in_etc(it) || is_hidden(it) || !is_there(it));
                 Ok(())
             })?;
         }
@@ -92,14 +105,12 @@ impl Software {
 }
 
 /// A file that is nearly all holes is not hashed, because a user can make one of any size.
-fn is_installed(file: &SystemFile, digests: &Cache) -> bool {
-    let path = path_of(&file.path);
+fn is_installed(file: &SystemFile, path: &Path, digests: &Cache) -> bool {
     let may_match = |found: fs::Metadata| {
         let has_len = file.content.as_ref().is_none_or(|it| it.len() == found.len());
         found.is_file() && has_len && found.len() / 512 <= found.blocks().max(8) * 1024
     };
-    super::is_system_path(path)
-        && fs::symlink_metadata(path).is_ok_and(may_match)
+    fs::symlink_metadata(path).is_ok_and(may_match)
         && digests.of_path(Path::new("/"), path).is_ok_and(|found| found.hash == file.hash)
 }
 

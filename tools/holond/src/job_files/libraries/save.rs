@@ -23,6 +23,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 /// The section that has a list of [`SystemFile`].
 pub(crate) const SYSTEM_FILES: &str = "system-files";
+pub(super) const MARKER: &str = "/.holon/software-of-a-later-release";
 const BUFFER_LEN: u64 = 256 << 10;
 
 /// A program, library or other file of the node's installation that the job has open or mapped.
@@ -42,6 +43,14 @@ pub(crate) struct SystemFile {
     pub(crate) hash: [u64; 2],
     /// `None` if no copy may stand for it, so that the job must find the same content at `path`.
     pub(crate) content: Option<Content>,
+}
+
+impl SystemFile {
+    /// No node has this file, which keeps release 0.3.0 from restoring a job without its software.
+    pub(crate) fn marker() -> Self {
+        let (path, hash, content) = (MARKER.into(), [0; 2], None);
+        Self { path, inode: 0, born_ns: 0, mode: 0, uid: 0, gid: 0, hash, content }
+    }
 }
 
 /// The path, device, inode number, size and ctime of a file.
@@ -140,7 +149,8 @@ impl Memo {
         let open = rights::with(user, || Ok(open_regular(pinned)?))?;
         let (_, hash) = file.content.context("it has no content")?;
         // An exported checkpoint has no `/etc`, and that of the restoring node may differ.
-        let is_copied = super::is_copied(file, user.is_none());
+        let is_copied = super::is_copied(file, user.is_none())
+            || user.is_some() && !super::is_system_path(file.path()) && !file.is_written;
         if is_copied && !self.by_hash.contains_key(&hash) {
             self.by_hash.insert(hash, copy(&open, hash, writer)?);
         }

@@ -4,6 +4,7 @@
 //! its processes show, and [`plan`] turns that into a [`selection`] of files. Leaving a file out is
 //! safe, because it becomes a stub at which the job waits. See `docs/internals/drains.md`.
 
+pub(crate) mod environments;
 pub(crate) mod objects;
 pub(crate) mod plan;
 pub(crate) mod rivals;

@@ -96,8 +96,8 @@ fn survey(job: &Candidate, earlier: Option<&Plan>) -> Result<Plan> {
     if earlier.is_none() {
         usage.written.clone_from(&job.written);
     }
-    let point = |it: &Path| PathBuf::from(mounts::unescape(&it.to_string_lossy()));
-    let points = mounts::table_of("self")?.iter().map(|it| point(&it.mount_point)).collect();
+    let mut points: BTreeSet<_> = mounts::points()?;
+    points.extend(usage.places.iter().cloned());
     let empty = || Plan { selection: Selection::new(points), ..Plan::default() };
     let planner = Planner {
         usage: &usage,
@@ -136,20 +136,31 @@ impl Planner<'_> {
         self.require_used()?;
         usage.working.iter().chain(&usage.temporary).for_each(|path| self.want(path));
         usage.named.iter().chain(usage.open.keys()).for_each(|path| self.want(path));
-        // Python imports modules when it first needs them.
-        let parents = usage.named.iter().chain(usage.open.keys()).flat_map(|it| it.parent());
-        for path in parents.flat_map(Path::ancestors).collect::<BTreeSet<_>>() {
-            if self.can_carry(path) && path.join("pyvenv.cfg").exists() {
-                self.want(path);
-            }
-        }
+        // A program loads its modules when it first needs them.
+        usage.environments.copied.iter().for_each(|path| self.want(path));
         usage.written.iter().for_each(|path| self.want_written(path));
-        for path in &usage.searched {
+        for path in usage.searched.iter().chain(&usage.environments.links) {
             if let Some(data) = self.is_inside(path).then(|| readable(path)).flatten() {
                 self.plan.selection.add(path, &data);
             }
         }
+        usage.places.iter().try_for_each(|place| self.require_way(place))?;
         Ok(self.plan)
+    }
+
+    /// A place in a carried directory is mounted on its stub, so the job needs the way to that.
+    fn require_way(&mut self, place: &Path) -> Result<()> {
+        let parent = place.parent().filter(|it| !self.is_in_place(it));
+        let Some(parent) = parent.filter(|it| self.plan.directory_of(it).is_some()) else {
+            return Ok(());
+        };
+        ensure!(self.is_inside(parent), "{} is on another file system", place.display());
+        self.plan.selection.require(parent);
+        Ok(())
+    }
+
+    fn is_in_place(&self, path: &Path) -> bool {
+        self.usage.places.iter().any(|top| path.starts_with(top))
     }
 
     /// Takes what the job cannot be restored without.
@@ -174,6 +185,10 @@ impl Planner<'_> {
     /// Returns the size of what was taken.
     fn require(&mut self, path: &Path, is_written: bool) -> Result<u64> {
         if path == Path::new("/") || self.nfs.iter().any(|top| path.starts_with(top)) {
+            return Ok(0);
+        }
+        if self.is_in_place(path) {
+            ensure!(!is_written, "that would be read-only on another node");
             return Ok(0);
         }
         let is_kernel = ["/proc", "/sys", "/dev"].iter().any(|top| path.starts_with(top));
@@ -206,7 +221,7 @@ impl Planner<'_> {
         let Some(path) = self.can_carry(name).then(|| fs::canonicalize(name).ok()).flatten() else {
             return;
         };
-        let Some(data) = readable(&path) else { return };
+        let Some(data) = readable(&path).filter(|_| !self.is_in_place(&path)) else { return };
         let (directory, known) = (directory_for(&path, &data), &self.plan.directories);
         let is_temporary = self.usage.temporary.contains(name);
         // An argument such as `..` must not pull in the directories of all users.
@@ -271,6 +286,7 @@ impl Planner<'_> {
     /// A copy must not hide what the new home provides.
     fn can_carry(&self, path: &Path) -> bool {
         !is_of_the_node(path)
+            && !self.is_in_place(path)
             && !self.nfs.iter().any(|it| path.starts_with(it) || it.starts_with(path))
     }
 }

@@ -98,11 +98,18 @@ fn the_socket_of_another_program_is_not_taken() {
 }
 
 #[test]
-fn a_virtual_environment_is_taken_whole() {
-    let files = ["sim/a", "env/pyvenv.cfg", "env/lib/fast.so", "env/lib/late.py"];
+fn a_small_environment_is_taken_whole_and_a_place_becomes_a_stub() {
+    let files = ["home/sim/a", "env/lib/fast.so", "env/lib/late.py", "home/envs/big/lib/fast.so"];
     let disk = Disk::with(&files);
-    let plan = disk.plan(&disk.usage("sim", &["env/lib/fast.so"], &[]), None).expect("ok");
-    assert_eq!(disk.taken(&plan, &files), files);
+    let mut usage = disk.usage("home", &[files[1], files[3]], &[]);
+    usage.open.values_mut().for_each(|is_written| *is_written = false);
+    usage.environments.copied.push(disk.path("env"));
+    usage.places.push(disk.path("home/envs/big"));
+    let plan = disk.plan(&usage, None).expect("ok");
+    let asked = [files[1], files[2], "home/envs", "home/envs/big"];
+    assert_eq!(disk.taken(&plan, &asked), asked[..3]);
+    usage.open.insert(disk.path(files[3]), true);
+    assert!(disk.plan(&usage, None).is_err(), "a place is read-only");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// How much of a command line or an environment is searched for paths.
 const TEXT_LEN_MAX: u64 = 128 << 10;
 /// The variables that name directories from which a program loads code at any time.
-const CODE_VARIABLES: [&str; 4] = ["PYTHONPATH=", "PERL5LIB=", "LD_LIBRARY_PATH=", "VIRTUAL_ENV="];
+const CODE_VARIABLES: [&str; 3] = ["PYTHONPATH=", "PERL5LIB=", "LD_LIBRARY_PATH="];
 /// The files in the home directory that are read when a client attaches, or a window is opened.
 const SESSION_FILES: [&str; 10] = [
     ".screenrc",
@@ -47,6 +47,10 @@ pub(super) struct Usage {
     pub(super) searched: Vec<PathBuf>,
     /// The entries that the job is known to have written, the latest first.
     pub(super) written: Vec<PathBuf>,
+    /// The software that is not in one of its places.
+    pub(super) environments: super::environments::Environments,
+    /// Its places, which the new home mounts.
+    pub(super) places: Vec<PathBuf>,
     /// When the job started, in seconds and nanoseconds.
     pub(super) started: (i64, i64),
 }
@@ -57,6 +61,8 @@ impl Usage {
         let pids = job.pids().map_err(|it| it.error)?.collect();
         let mut usage = Self {
             searched: stubs::searched(job),
+            environments: job.environments.clone(),
+            places: job.software.places.iter().map(|it| it.path().into()).collect(),
             started: (started.as_second(), started.subsec_nanosecond().into()),
             ..Self::of_processes(pids)
         };
@@ -132,7 +138,7 @@ pub(super) fn is_writable(link: &Path) -> bool {
     fs::symlink_metadata(link).is_ok_and(|it| it.mode() & libc::S_IWUSR != 0)
 }
 
-fn text(path: &Path) -> Vec<u8> {
+pub(super) fn text(path: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
     let _ = File::open(path).and_then(|file| file.take(TEXT_LEN_MAX).read_to_end(&mut bytes));
     bytes

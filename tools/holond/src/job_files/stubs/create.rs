@@ -1,9 +1,9 @@
 //! Creates the stubs of a job on its new home, and has the module trap them. The job has no process
 //! there yet, so nothing else changes these directories.
 
-use super::listing::{is_provided, Directory, Entry};
+use super::listing::{Directory, Entry};
 use super::open_below;
-use crate::init::portable::{below, STUB_LISTING, WRITABLE_ROOT};
+use crate::init::portable::{below, is_provided, WRITABLE_ROOT};
 use crate::job_files::candidate::link_to;
 use crate::job_files::copy::stub;
 use crate::job_files::digest::path_of;
@@ -21,9 +21,9 @@ use std::path::{Path, PathBuf};
 /// Sets a trap of a kind on an entry, which has this path in the job.
 pub(super) type Trap<'a> = &'a dyn Fn(&File, u32, &Path) -> Result<()>;
 
-/// The listing from which [`create`] has made the stubs of the job with this root directory.
-pub(super) fn stored(root: &Path) -> Result<Vec<Directory>> {
-    match fs::read(below(root, STUB_LISTING)) {
+/// A listing from which [`create`] has made the stubs of the job with this root directory.
+pub(super) fn stored(root: &Path, listing: &str) -> Result<Vec<Directory>> {
+    match fs::read(below(root, listing)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         bytes => Ok(serde_json::from_slice(&bytes?)?),
     }
@@ -45,7 +45,7 @@ pub(super) fn create(root: &File, all: &[Directory], trap: Trap<'_>) -> Result<(
         let directory = open_below(if path == Path::new("/dev") { root } else { &top }, path)?;
         fill(&directory, listed, trap).with_context(|| path.display().to_string())?;
     }
-    Ok(fs::write(below(&link_to(root), STUB_LISTING), serde_json::to_vec(all)?)?)
+    Ok(())
 }
 
 fn fill(directory: &File, listed: &Directory, trap: Trap<'_>) -> Result<()> {
@@ -79,8 +79,14 @@ fn fill(directory: &File, listed: &Directory, trap: Trap<'_>) -> Result<()> {
     }
 }
 
-/// Traps the stubs in the private copy of a directory, which the job sees at `place`.
-pub(super) fn trap_in_copy(copy: &Path, place: &Path, trap: Trap<'_>) -> Result<()> {
+/// Traps the stubs in the private copy of a directory, which the job sees at `place`. Those that
+/// are `covered` are mount points.
+pub(super) fn trap_in_copy(
+    copy: &Path,
+    place: &Path,
+    covered: &[&Path],
+    trap: Trap<'_>,
+) -> Result<()> {
     let top = File::open(copy)?;
     let (mut pending, mut above) = (vec![PathBuf::new()], BTreeSet::new());
     while let Some(parent) = pending.pop() {
@@ -89,7 +95,9 @@ pub(super) fn trap_in_copy(copy: &Path, place: &Path, trap: Trap<'_>) -> Result<
             let entry = entry?;
             let (data, path) = (entry.metadata()?, parent.join(entry.file_name()));
             if stub::is_stub(data.uid()) {
-                trap(&open_below(&top, &path)?, TRAP_STUB, &place.join(path))?;
+                if !covered.contains(&&*place.join(&path)) {
+                    trap(&open_below(&top, &path)?, TRAP_STUB, &place.join(path))?;
+                }
                 above.extend(parent.ancestors().map(PathBuf::from));
             } else if data.is_dir() {
                 pending.push(path);

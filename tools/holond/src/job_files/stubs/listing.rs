@@ -6,12 +6,11 @@ use super::search::{searched, with_ancestors};
 use crate::cluster::record::LOG_DIR;
 use crate::host::encryption::is_encrypted;
 use crate::host::rights;
-use crate::init::portable::{PRIVATE, SERVICES, SYSTEM};
-use crate::job::carried::{is_temporary, ENTRIES_MAX};
+use crate::init::portable::{is_provided, SERVICES};
+use crate::job::carried::ENTRIES_MAX;
 use crate::job_files::candidate::Candidate;
 use crate::job_files::digest::path_of;
 use anyhow::{ensure, Result};
-use ckpt::object::fs::COPIES_DIR;
 use holon_api::arg::Arg;
 use nix::fcntl::{AtFlags, AT_FDCWD};
 use nix::unistd::{faccessat, AccessFlags};
@@ -46,12 +45,13 @@ pub(super) enum Entry {
     Other,
 }
 
-/// Whether the job gets this path from its home. Root's helpers rely on some of these, so no
-/// listing may create one.
-pub(super) fn is_provided(path: &Path) -> bool {
-    let others = ["/proc", "/sys", "/etc", PRIVATE, COPIES_DIR];
-    SYSTEM.iter().chain(&SERVICES).chain(&others).any(|top| path.starts_with(top))
-        || path.ancestors().any(is_temporary)
+impl Entry {
+    pub(super) fn of_link(target: PathBuf) -> Self {
+        match target.as_os_str().len() <= LINK_LEN_MAX {
+            true => Self::Link(target.as_os_str().into()),
+            false => Self::Other,
+        }
+    }
 }
 
 /// Lists every directory that the job's root will have, and those that its programs search. Each
@@ -59,7 +59,10 @@ pub(super) fn is_provided(path: &Path) -> bool {
 pub(super) fn around(job: &Candidate, carried: &[PathBuf]) -> Result<Vec<Directory>> {
     let mounted: Vec<_> = job.nfs.iter().map(|it| it.path()).chain(carried.to_vec()).collect();
     let fixed = SERVICES.iter().chain(&["/dev", LOG_DIR]).map(PathBuf::from);
-    let mut paths = with_ancestors(fixed.chain(mounted.clone()).chain(searched(job)));
+    let places = Vec::from_iter(job.software.places.iter().map(|it| it.path().to_owned()));
+    let links = job.environments.links.iter().filter_map(|it| it.parent()).map(PathBuf::from);
+    let mounted = [mounted, places].concat();
+    let mut paths = with_ancestors(fixed.chain(mounted.clone()).chain(links).chain(searched(job)));
     paths.retain(|path| may_list(path) && !mounted.iter().any(|top| path.starts_with(top)));
     let all: Vec<_> = rights::as_user(&job.record.account, || {
         Ok(paths.iter().filter_map(|path| Directory::read(path)).collect())
@@ -67,7 +70,7 @@ pub(super) fn around(job: &Candidate, carried: &[PathBuf]) -> Result<Vec<Directo
     check(&all).map(|()| all)
 }
 
-fn may_list(path: &Path) -> bool {
+pub(super) fn may_list(path: &Path) -> bool {
     !is_provided(path) && !path.parent().is_some_and(|it| it.starts_with("/dev"))
 }
 
@@ -110,9 +113,7 @@ fn entries(path: &Path) -> Option<Vec<(Arg, Entry)>> {
         }
         let kind = found.file_type().ok()?;
         let entry = match kind.is_symlink().then(|| fs::read_link(found.path())) {
-            Some(Ok(target)) if target.as_os_str().len() <= LINK_LEN_MAX => {
-                Entry::Link(target.as_os_str().into())
-            }
+            Some(Ok(target)) => Entry::of_link(target),
             _ if kind.is_dir() => Entry::Directory,
             _ => Entry::Other,
         };

@@ -2,6 +2,7 @@
 //! behind become stubs, and those that it has open keep their inode numbers.
 //! `docs/internals/drains.md` explains both.
 
+mod absent;
 mod create;
 mod identities;
 mod listing;
@@ -12,7 +13,9 @@ mod transfer;
 
 pub(crate) use identities::{shown, Renumbered};
 pub(crate) use search::searched;
-pub(crate) use transfer::{register, save, send, Continuity};
+pub(crate) use transfer::{
+    covers_all, register, save, save_absent, send, Continuity, ABSENT_SECTION,
+};
 
 use anyhow::{ensure, Result};
 use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag};

@@ -1,7 +1,7 @@
 use super::identities::{covering, shown};
 use super::listing::{self, Directory, Entry};
 use super::{create, search};
-use crate::init::portable::{below, SCRATCH, WRITABLE_ROOT};
+use crate::init::portable::{below, WRITABLE_ROOT};
 use crate::job_files::copy::stub;
 use anyhow::Result;
 use holon_uapi::continuity::{TRAP_ABOVE_STUB, TRAP_STUB, TRAP_UNLISTED, TRAP_WRITABLE};
@@ -73,7 +73,6 @@ fn only_missing_entries_become_stubs() -> Result<()> {
     let root = tempfile::tempdir()?;
     let top = below(root.path(), WRITABLE_ROOT);
     fs::create_dir_all(top.join("home/anna/sim"))?;
-    fs::create_dir(below(root.path(), SCRATCH.path))?;
     let link = || Entry::Link("sim".into());
     let home = [("sim", Entry::Directory), ("notes", Entry::Other), ("latest", link())];
     let all = [
@@ -86,7 +85,6 @@ fn only_missing_entries_become_stubs() -> Result<()> {
         &[("/home", TRAP_UNLISTED), ("/home/anna/notes", TRAP_STUB), ("/home/anna", TRAP_WRITABLE)],
     );
     assert!(top.join("home/anna/latest").is_dir() && !top.join("lib32").is_symlink());
-    assert_eq!(create::stored(root.path())?.len(), all.len());
     Ok(())
 }
 
@@ -96,8 +94,9 @@ fn the_stubs_of_a_copy_and_their_directories_are_trapped() -> Result<()> {
     let copy = tempfile::tempdir()?;
     fs::create_dir_all(copy.path().join("a/whole"))?;
     stub::create(&File::open(copy.path().join("a"))?, "left".as_ref(), true)?;
+    stub::create(&File::open(copy.path().join("a"))?, "env".as_ref(), true)?;
     assert_traps(
-        |trap| create::trap_in_copy(copy.path(), Path::new("/w"), trap),
+        |trap| create::trap_in_copy(copy.path(), Path::new("/w"), &[Path::new("/w/a/env")], trap),
         &[("/w/a/left", TRAP_STUB), ("/w/a", TRAP_ABOVE_STUB)],
     );
     Ok(())

@@ -1,14 +1,18 @@
 //! Takes a job's stubs and file identities to its new home, or into a checkpoint and back.
 
-use super::create;
 use super::identities::{self, OpenFile, Renumbered};
 use super::listing::{self, Directory};
+use super::{absent, create};
 use crate::cluster::record::files::Location;
+use crate::cluster::record::JobRecord;
 use crate::host::rights;
+use crate::init::portable::{below, ABSENT_LISTING, STUB_LISTING};
+use crate::init::software::Software;
 use crate::job::carried::Place;
+use crate::job::init_handle::InitHandle;
 use crate::job_files::arriving;
 use crate::job_files::blocked::{refusal, Blocked, Cause};
-use crate::job_files::candidate::Candidate;
+use crate::job_files::candidate::{link_to, Candidate};
 use crate::job_files::JobFiles;
 use crate::rpc::request;
 use anyhow::{Context, Result};
@@ -21,6 +25,7 @@ use std::sync::Arc;
 
 const IDENTITIES_SECTION: &str = "identities";
 const STUBS_SECTION: &str = "stubs";
+pub(crate) const ABSENT_SECTION: &str = "absent";
 
 /// What a job needs beside the copies of its files.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -28,6 +33,9 @@ pub(crate) struct Continuity {
     files: Vec<OpenFile>,
     /// Empty for a job that was started as a portable one, and so has never seen other files.
     surroundings: Vec<Directory>,
+    /// What such a job has instead.
+    #[serde(default)]
+    absent: Vec<Directory>,
 }
 
 /// Sent during the freeze, when the copy is complete.
@@ -46,6 +54,33 @@ pub(crate) fn register(handle: &Arc<JobFiles>) {
         let unnamed = arriving::copies(it, job).map_err(refusal)?.lock().renumbered.clone();
         value.apply(it, job, waits, &unnamed).map_err(refusal)
     });
+    let node = handle.node.clone();
+    let surround = move |record: &JobRecord, init: &InitHandle| {
+        let Some(device) = &node.device else { return Ok(()) };
+        let root = File::open(format!("/proc/{}/root", init.pid))?;
+        let created =
+            absent::list(record).and_then(|it| absent::create(device, record, &root, &it));
+        created.context("cannot create the job's stubs")
+    };
+    handle.jobs.create_stubs.get_or_init(|| Box::new(surround));
+}
+
+/// Whether whatever a job leaves behind becomes a stub.
+pub(crate) fn covers_all(job: &Candidate) -> bool {
+    let has = |listing| below(&job.root(), listing).exists();
+    job.record.files == Location::Leaving || has(STUB_LISTING) || has(ABSENT_LISTING)
+}
+
+fn absent_of(job: &Candidate) -> Result<Vec<Directory>> {
+    match job.record.is_portable() {
+        true => create::stored(&job.root(), ABSENT_LISTING),
+        false => Ok(Vec::new()),
+    }
+}
+
+/// Adds a section that never changes to a checkpoint.
+pub(crate) fn save_absent(job: &Candidate, writer: &mut Writer) -> Result<()> {
+    writer.section(ABSENT_SECTION, &absent_of(job)?)
 }
 
 /// Completes the files of a frozen job on its new home.
@@ -57,10 +92,12 @@ pub(crate) fn send(
 ) -> Result<(), Blocked> {
     let record = &job.record;
     let mut value = Continuity::of(job).map_err(|error| Blocked::new(Cause::Job, error))?;
+    value.absent = absent_of(job).map_err(|error| Blocked::new(Cause::Job, error))?;
     // Temporary files keep their numbers in a move, whose target may run the previous release.
     let has_no_aliases =
         || !has_unnamed && job.device.aliases(record.job).is_ok_and(|all| all.is_empty());
-    if record.carried.is_empty() && value.surroundings.is_empty() && has_no_aliases() {
+    let has_no_stubs = value.surroundings.is_empty() && value.absent.is_empty();
+    if record.carried.is_empty() && has_no_stubs && has_no_aliases() {
         return Ok(());
     }
     if record.disk_node() == Some(to) {
@@ -72,7 +109,7 @@ pub(crate) fn send(
 
 /// Adds the sections for a frozen job to a checkpoint.
 pub(crate) fn save(job: &Candidate, writer: &mut Writer) -> Result<()> {
-    let Continuity { files, surroundings } = Continuity::of(job)?;
+    let Continuity { files, surroundings, .. } = Continuity::of(job)?;
     writer.section(IDENTITIES_SECTION, &files)?;
     writer.section(STUBS_SECTION, &surroundings)
 }
@@ -84,13 +121,14 @@ impl Continuity {
         carried.extend(job.record.volumes().iter().map(|name| crate::volume::mount_point(name)));
         carried.extend(crate::job::namespaces::scratch(&job.record).paths);
         let surroundings = match job.record.is_portable() {
-            true => create::stored(&job.root()),
+            true => create::stored(&job.root(), STUB_LISTING),
             false => listing::around(job, &carried),
         };
         Ok(Self {
             files: identities::of_open_files(job, &carried)
                 .context("cannot read the inode numbers of its files")?,
             surroundings: surroundings.context("cannot list the files that it leaves behind")?,
+            absent: Vec::new(),
         })
     }
 
@@ -101,7 +139,9 @@ impl Continuity {
         let mut surroundings: Vec<_> = reader.section(STUBS_SECTION)?;
         listing::check(&surroundings).context("its list of stubs is damaged")?;
         listing::confine(&mut surroundings);
-        Ok(Self { files, surroundings })
+        let absent: Vec<_> = reader.optional_section(ABSENT_SECTION)?.unwrap_or_default();
+        listing::check(&absent).context("its list of absent files is damaged")?;
+        Ok(Self { files, surroundings, absent })
     }
 
     /// The paths of the files that the job in a checkpoint has open or mapped.
@@ -125,6 +165,10 @@ impl Continuity {
             Ok(identities::aliases(&root, &self.files, unnamed))
         })?;
         device.set_aliases(job, &aliases).context("cannot set the job's inode numbers")?;
+        if !self.absent.is_empty() && self.surroundings.is_empty() {
+            let created = absent::create(device, &record, &root, &self.absent);
+            created.context("cannot create the job's stubs")?;
+        }
         if self.surroundings.is_empty() {
             return Ok(());
         }
@@ -134,10 +178,16 @@ impl Continuity {
         };
         create::create(&root, &self.surroundings, &trap)
             .context("cannot create the job's stubs")?;
+        std::fs::write(
+            below(&link_to(&root), STUB_LISTING),
+            serde_json::to_vec(&self.surroundings)?,
+        )?;
+        let software = Software::of_init(init.pid)?;
+        let covered = Vec::from_iter(software.present().map(|it| it.path()));
         for (index, carried) in record.carried.iter().enumerate() {
             let copy = Place::of(&it.node, &record, index).copy();
             if carried.is_partial && copy.try_exists()? {
-                create::trap_in_copy(&copy, carried.path(), &trap)?;
+                create::trap_in_copy(&copy, carried.path(), &covered, &trap)?;
             }
         }
         device.set_stubs_wait(job, waits).context("cannot activate the job's stubs")

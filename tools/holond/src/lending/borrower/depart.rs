@@ -22,7 +22,7 @@ use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::carry::moving::sync_originals;
 use crate::job_files::carry::restore::loan_rules::Links;
 use crate::job_files::carry::restore::Files;
-use crate::job_files::{software, Progress};
+use crate::job_files::{packages, Progress};
 use crate::lending::Lending;
 use anyhow::{anyhow, ensure, Context, Result};
 use ckpt::cpu::Features;
@@ -186,7 +186,7 @@ impl Departure<'_> {
         let sandbox = record.account.sandbox.clone().context("it has no sandbox")?;
         // Release 0.2.0 has admitted any directory, and links may have changed since the start.
         record.carried.iter().try_for_each(|it| reach::check(&record.account, it.path()))?;
-        let packages = software::versions()?;
+        let packages = packages::versions()?;
         File::open("/dev/urandom")?.read_exact(&mut token)?;
         let id = LoanId { job: record.job, token: u64::from_le_bytes(token) };
         let (file, sink) = Bounded::create(&it.cluster, record)?;

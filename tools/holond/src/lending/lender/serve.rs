@@ -5,7 +5,7 @@ use super::tenant;
 use crate::checkpoint::restore;
 use crate::host::caller::{permission, Caller};
 use crate::host::systemd;
-use crate::job_files::software;
+use crate::job_files::packages;
 use crate::lending::Lending;
 use anyhow::{Context, Result};
 use holon_api::frame::Connection;
@@ -55,7 +55,7 @@ fn dispatch(
 }
 
 fn check_software(packages: &[String]) -> Result<()> {
-    software::has_versions(packages)
+    packages::has_versions(packages)
         .context("the lender lacks software, which only `lend --any-software` allows")
 }
 

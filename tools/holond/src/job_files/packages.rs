@@ -1,19 +1,14 @@
-//! Checks that a job's new home has the software of its old one, so that the job does not find a
-//! program or a library missing after the move.
+//! Compares the packages of two machines that cannot exchange [trees](super::software).
 //!
-//! Packages may differ in their versions, as they do during a rolling upgrade. To the job, that is
-//! like an upgrade while it runs. Software that no package manages must be the same.
-//! A lender needs the same versions too, because the job's cluster has not chosen its upgrades.
-//! The new home must also confine the programs that the old one does.
+//! A lender needs the same versions as the job's cluster. A node of release 0.3.0 gives a job its
+//! own installation, so it needs the same packages in any version, and the same unpackaged files.
 
 use super::blocked::{refusal, Blocked, Cause};
-use super::candidate::Candidate;
 use super::digest::path_of;
 use super::digest::FileDigest;
 use super::JobFiles;
-use crate::host::{confinement, mounts, text};
-use crate::init::portable::{CONFIGURATION, SCRATCH, SYSTEM};
-use crate::rpc::{request, CallError};
+use crate::host::{mounts, text};
+use crate::rpc::request;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::arg::Arg;
 use parking_lot::Mutex;
@@ -60,11 +55,10 @@ enum Content {
     Other,
 }
 
-/// Checks the node in slot `to`.
-pub(crate) fn check(it: &JobFiles, job: &Candidate, to: u32) -> Result<(), Blocked> {
-    check_policy(it, job, to)?;
+/// Checks the node in slot `to`, which runs release 0.3.0.
+pub(crate) fn check(it: &JobFiles, to: u32) -> Result<(), Blocked> {
     // Moves to one node share a check, and do not wait for that of another.
-    let of_node = it.software.0.lock().entry(to).or_default().clone();
+    let of_node = it.packages.0.lock().entry(to).or_default().clone();
     let mut checked = of_node.lock();
     if checked.is_some_and(|time| time.elapsed() < it.node.time(VALID_TIME)) {
         return Ok(());
@@ -79,30 +73,6 @@ pub(crate) fn check(it: &JobFiles, job: &Candidate, to: u32) -> Result<(), Block
     }
     *checked = Some(Instant::now());
     Ok(())
-}
-
-/// A job could otherwise execute a program there without the profile that it has here.
-fn check_policy(it: &JobFiles, job: &Candidate, to: u32) -> Result<(), Blocked> {
-    const TIME: Duration = Duration::from_secs(30);
-    let others = SCRATCH.directories.iter().chain(CONFIGURATION.directories).map(|it| it.1);
-    let mut visible = job.carried_paths();
-    visible.extend(SYSTEM.into_iter().chain(others).map(PathBuf::from));
-    visible.extend(job.nfs.iter().map(|it| it.path()));
-    let (ours, name) = (confinement::policy(Path::new("/"), &visible), it.node.config.name(to));
-    if ours.is_empty() {
-        return Ok(());
-    }
-    let theirs = match it.cluster.call(to, &ListPolicy {}, TIME) {
-        // Release 0.3.0 does not know the request, and an upgrade needs drains.
-        Err(CallError::Refused(_)) => return Ok(()),
-        theirs => {
-            theirs.map_err(|error| Blocked::new(Cause::Target, format!("{name}: {error}")))?
-        }
-    };
-    ours.difference(&theirs).next().map_or(Ok(()), |missing| {
-        let why = format!("{name} lacks {missing}, which confines programs on the job's home");
-        Err(Blocked::new(Cause::Target, why).fix(format!("load the same policy on {name}")))
-    })
 }
 
 /// The packages that a job of this node may be using.
@@ -238,17 +208,10 @@ request!(CompareListing => Vec<Arg>);
 pub(super) struct CompareContents(pub(super) Vec<FileDigest>);
 request!(CompareContents => ());
 
-/// Asks for the receiver's [`confinement::policy`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct ListPolicy {}
-request!(ListPolicy => BTreeSet<String>);
-
 /// Registers the request handlers of this module.
 pub(crate) fn register(handle: &Arc<JobFiles>) {
     let handlers = &handle.cluster.handlers;
     handlers.add(handle, |_, ComparePackages(names), _| has_packages(&names).map_err(refusal));
-    handlers
-        .add(handle, |_, ListPolicy {}, _| Ok(confinement::policy(Path::new("/"), &["/".into()])));
     handlers.add(handle, |_, CompareListing(all), _| compare(all).map_err(refusal));
     handlers.add(handle, |it, CompareContents(files), _| {
         it.digests.compare(Path::new("/"), &files).map_err(refusal)

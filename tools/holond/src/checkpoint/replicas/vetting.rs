@@ -1,0 +1,121 @@
+//! Has the node with a replica say whether it could restore it. Only then is a job protected.
+
+use super::copies::{self, Prefer};
+use super::disk;
+use crate::checkpoint::{restore, Checkpoints};
+use crate::cluster::record::checkpoints::{Stored, COPIES, WHY_LEN_MAX};
+use crate::cluster::record::JobRecord;
+use crate::cluster::Cluster;
+use crate::job_files::blocked::refusal;
+use crate::job_files::software::transfer::{self, Unsupported};
+use crate::job_files::Progress;
+use crate::rpc::{request, CallError, ACTION_TIME};
+use anyhow::{bail, Result};
+use holon_api::arg::shortened_to;
+use holon_api::Code;
+use holon_checkpoint_file::{Commit, Reader};
+use serde::{Deserialize, Serialize};
+use std::cell::RefCell;
+use std::fs::File;
+use std::sync::Arc;
+
+/// Has the receiver make the checks of a restore on its copy of a checkpoint.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct VetCheckpoint {
+    record: Box<JobRecord>,
+    stored: Stored,
+}
+request!(VetCheckpoint => ());
+
+pub(super) fn register(handle: &Arc<Checkpoints>) {
+    handle.cluster.handlers.add(handle, |it, VetCheckpoint { mut record, stored }, _| {
+        let open = || {
+            let file = File::open(disk::path(&it.node, record.job, stored.file))?;
+            Reader::open_received(file, &Commit { len: stored.len, digest: stored.digest.clone() })
+        };
+        let reader = open().map_err(refusal)?;
+        record.checkpoints.last = Some(stored);
+        let checked = restore::check_run(it, &reader, &record);
+        checked.map(drop).map_err(|error| error.with_code(Code::Refused))
+    });
+}
+
+/// Gives a holder the job's software, and returns why it could not restore the checkpoint.
+fn obstacle(
+    cluster: &Cluster,
+    (job, stored): (&JobRecord, &Stored),
+    slot: u32,
+    progress: Progress<'_>,
+) -> Option<String> {
+    let (trees, name) = (stored.trees.as_ref()?, cluster.node.config.name(slot));
+    match transfer::send(cluster, (slot, false), trees, progress) {
+        Ok(Ok(())) => {}
+        Ok(Err(blocked)) => return Some(blocked.error.why),
+        Err(Unsupported) => {
+            let has_own = trees.iter().any(|it| it.id.user().is_some() && !it.is_optional);
+            return has_own.then(|| format!("{name} runs release 0.3.0; upgrade Holon there"));
+        }
+    }
+    progress(format!("checking that {name} can restore it"));
+    let request = VetCheckpoint { record: Box::new(job.clone()), stored: stored.clone() };
+    match cluster.call(slot, &request, ACTION_TIME) {
+        Ok(()) => None,
+        // Release 0.3.0 does not know the request.
+        Err(CallError::Refused(error)) if error.code == Code::Failure => None,
+        Err(CallError::Refused(error)) => Some(format!("{name}: {}", error.why)),
+        Err(error) => Some(format!("{name}: {error}")),
+    }
+}
+
+/// How the holders of a checkpoint are chosen.
+pub(super) struct Choice<'a> {
+    pub(super) present: &'a [u32],
+    pub(super) prefer: Prefer,
+    /// The holders whose answer to the job's last checkpoint still holds.
+    pub(super) vetted: &'a [u32],
+    /// Whether further nodes get a copy if the first cannot restore it.
+    pub(super) searches: bool,
+}
+
+/// The result of [`place`].
+pub(super) struct Placed {
+    pub(super) holders: Vec<u32>,
+    /// Why other nodes have got no copy.
+    pub(super) errors: Vec<String>,
+    /// See [`Stored::obstacle`].
+    pub(super) obstacle: Option<String>,
+}
+
+/// Like [`copies::place`], but prefers a node that can restore the checkpoint. One that cannot
+/// still keeps it safe.
+pub(super) fn place(
+    cluster: &Cluster,
+    (job, stored): (&JobRecord, &Stored),
+    choice: &Choice<'_>,
+    progress: Progress<'_>,
+    provide: impl Fn(u32) -> Result<()>,
+) -> Placed {
+    let refusals = RefCell::new(Vec::new());
+    let earlier = job.checkpoints.last.as_ref().and_then(|it| it.obstacle.clone());
+    let vet = |slot| {
+        provide(slot)?;
+        let why = match slot {
+            _ if slot == cluster.node.own() => None,
+            _ if choice.vetted.contains(&slot) => earlier.clone(),
+            _ => obstacle(cluster, (job, stored), slot, progress),
+        };
+        let Some(why) = why else { return Ok(()) };
+        refusals.borrow_mut().push((slot, shortened_to(why.clone(), WHY_LEN_MAX)));
+        if choice.searches {
+            bail!(why);
+        }
+        Ok(())
+    };
+    let (mut holders, errors) =
+        copies::place(cluster, (job, stored), (choice.present, choice.prefer), vet);
+    let mut refusals = refusals.into_inner();
+    let others = Vec::from_iter(refusals.iter().map(|it| it.0).filter(|it| !holders.contains(it)));
+    holders.extend(others.into_iter().take(COPIES.saturating_sub(holders.len())));
+    refusals.retain(|it| holders.contains(&it.0));
+    Placed { holders, errors, obstacle: refusals.pop().map(|it| it.1) }
+}
