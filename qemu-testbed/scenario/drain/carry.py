@@ -257,9 +257,7 @@ def divided() -> None:
         shell = sh("pgrep -f '^sh -c exec 3>gone'")
         with Path(f"/proc/{shell}/fd/3").open("w"):
             refused(f"cannot leave together: job {jobs[0]}: ")
-        same(
-            [(show(job)["home"], show(job)["moves"]) for job in jobs], [("node1", 0), ("node1", 2)]
-        )
+        same((homes(jobs), [show(job).get("moves", 0) for job in jobs]), ({"node1"}, [0, 2]))
         for job in jobs:
             works(job)
         for job in jobs:
