@@ -36,7 +36,7 @@ fn portable(cluster: &Cluster) -> Result<()> {
     has_first(2)?;
     let size = format!("stat -c %s {differing}");
     let by_path = cluster.sh(2, &format!("clusterctl job exec --cwd / {job} -- {size}"))?;
-    ensure!(by_path == cluster.sh(2, &size)?, "the paths do not lead to the new versions");
+    ensure!(by_path == cluster.sh(1, &size)?, "the paths do not lead to the job's own versions");
     let list = format!("clusterctl job exec --cwd / {job} -- ls /.replaced");
     cluster.fails(2, &list, 2, "cannot open directory '/.replaced': Permission denied")?;
     // Other nodes reach the copies through holonfs.

@@ -95,13 +95,7 @@ fn by_target(cluster: &Cluster) -> Result<()> {
     cluster.sh(2, &format!("echo one >{CACHE}; umount {SHARED}"))?;
     refused(cluster, job, &format!("at {SHARED} there"))?;
     mount(cluster, 2, SERVER)?;
-    cluster.sh(1, "touch /usr/local/bin/only-here")?;
-    refused(cluster, job, "/usr/local/bin/only-here")?;
-    let package = "Package: only-here\\nStatus: install ok installed\\nArchitecture: all\\n";
-    cluster.sh(1, "rm /usr/local/bin/only-here")?;
-    cluster.sh(1, &format!("cd /var/lib/dpkg; cp status /root; printf '\\n{package}' >>status"))?;
-    refused(cluster, job, "there: only-here")?;
-    cluster.sh(1, "mv /root/status /var/lib/dpkg; clusterctl cordon node2")?;
+    cluster.sh(1, "clusterctl cordon node2")?;
     refused(cluster, job, "node2 is cordoned")?;
     cluster.sh(1, "clusterctl uncordon node2")?;
     move_home(cluster, job, 1, 2)?;

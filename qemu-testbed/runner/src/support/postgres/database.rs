@@ -92,7 +92,6 @@ fn set_up(cluster: &Cluster) -> Result<()> {
          --volume postgresql -- sh -c 'cd /vol/postgresql && tar -xf {ARCHIVE} && sync -f .'"
     );
     cluster.sh(1, &format!("job=$({fill}) && clusterctl job wait $job --timeout 5m"))?;
-    // A job cannot move to a node whose /usr/local lacks a file.
     cluster.sh(1, &format!("rm {ARCHIVE}")).map(drop)
 }
 
