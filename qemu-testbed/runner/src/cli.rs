@@ -282,6 +282,9 @@ pub(crate) struct Up {
     /// Start the guests without Holon, for example to load a module by hand
     #[arg(long)]
     pub bare: bool,
+    /// Do not give node1 a package, a group and a mount that the other nodes lack
+    #[arg(long)]
+    pub alike: bool,
     /// Compile the module incrementally, as `reload` and `test --reuse` do
     #[arg(long)]
     pub incremental: bool,

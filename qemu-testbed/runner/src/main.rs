@@ -178,7 +178,7 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
         host::prepare(Consent::Given)?;
     }
     let (seed, encryption) = (args.seed, args.encryption);
-    let (balance, are_unlike) = (Balance::All, false);
+    let (balance, are_unlike) = (Balance::All, !args.alike && !args.bare);
     up::up(dir, Spec { size, seed, payload, encryption, balance, are_unlike })?.detach()
 }
 

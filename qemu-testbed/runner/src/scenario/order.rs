@@ -38,7 +38,7 @@ pub(crate) const MIXED: &[Scenario] = &[
 
 /// Scenarios for plain Debian machines, on which they install and remove Holon themselves.
 pub(crate) const PLAIN: &[Scenario] =
-    &[long("install", install::and_remove).prepared_by(install::build_inputs)];
+    &[long("install", install::and_remove).alike().prepared_by(install::build_inputs)];
 
 /// Scenarios for the usual, unencrypted cluster, in the order in which they run.
 pub(crate) fn unencrypted() -> impl Iterator<Item = &'static Scenario> {
@@ -143,9 +143,9 @@ const ORDER: &[&[Scenario]] = &[
     address::ALL,
     terminal::ALL,
     via::ALL,
-    &[quick("lend-result", lend::result).packaged()],
+    &[quick("lend-result", lend::result).alike().packaged()],
     &[long("lend-power-cut", lend::power_cut).packaged()],
-    &[long("lend-limits", lend::limits).packaged()],
+    &[long("lend-limits", lend::limits).alike().packaged()],
     &[long("lend-home", lend_home::run).packaged()],
     &[quick("store-round-trip", store::round_trip).packaged()],
     &[long("store-copies", store::run).packaged()],
@@ -207,15 +207,20 @@ const ORDER: &[&[Scenario]] = &[
     soak::ALL,
     &[
         quick("upgrade-state", upgrade_state::run).packaged(),
-        quick("upgrade-answers", upgrade::answers::compare).packaged(),
+        quick("upgrade-answers", upgrade::answers::compare).alike().packaged(),
         long("upgrade-record-0-2-0", |it| upgrade::answers::make_record(it, V0_2_0))
+            .alike()
             .packaged()
             .prepared_by(upgrade::build_release),
-        long("upgrade-mirror", upgrade::mirror::run).prepared_by(upgrade::build_0_3_0),
-        long("upgrade-release", upgrade::from_release).prepared_by(upgrade::build_release),
-        long("upgrade-service", upgrade::with_service).prepared_by(upgrade::prepare_service),
-        long("upgrade-results", upgrade::results::run).prepared_by(upgrade::build_release),
-        long("upgrade-without-log", upgrade::without_log).prepared_by(upgrade::build_release),
+        long("upgrade-mirror", upgrade::mirror::run).alike().prepared_by(upgrade::build_0_3_0),
+        long("upgrade-release", upgrade::from_release).alike().prepared_by(upgrade::build_release),
+        long("upgrade-service", upgrade::with_service)
+            .alike()
+            .prepared_by(upgrade::prepare_service),
+        long("upgrade-results", upgrade::results::run).alike().prepared_by(upgrade::build_release),
+        long("upgrade-without-log", upgrade::without_log)
+            .alike()
+            .prepared_by(upgrade::build_release),
         long("node-killed", node_killed::run),
         long("node-killed-batch", node_killed::batch::run),
         quick("build-node-killed", build::node_killed),

@@ -17,14 +17,13 @@ use crate::support::scenario::{long, Scenario};
 use crate::ui::Step;
 
 pub(super) const ALL: &[Scenario] = &[
-    long("software-power-cut", power_cut).packaged().unlike().prepared_by(build_conda),
-    long("software-drain", drain).packaged().unlike().prepared_by(build_conda),
-    long("software-paths", paths::run).packaged().unlike(),
-    long("software-store", store::run).packaged().unlike(),
-    long("software-sssd", sssd::run).packaged().unlike().prepared_by(sssd::prepare),
+    long("software-power-cut", power_cut).packaged().prepared_by(build_conda),
+    long("software-drain", drain).packaged().prepared_by(build_conda),
+    long("software-paths", paths::run).packaged(),
+    long("software-store", store::run).packaged(),
+    long("software-sssd", sssd::run).packaged().prepared_by(sssd::prepare),
     long("software-distributions", distributions::run)
         .packaged()
-        .unlike()
         .prepared_by(distributions::prepare),
 ];
 

@@ -29,9 +29,9 @@ impl Scenario {
         Self { balance: Balance::All, ..self }
     }
 
-    /// Runs it on nodes that differ.
-    pub(crate) const fn unlike(self) -> Self {
-        Self { are_unlike: true, ..self }
+    /// Runs it on equal nodes, which earlier releases and lenders demand.
+    pub(crate) const fn alike(self) -> Self {
+        Self { are_unlike: false, ..self }
     }
 
     pub(crate) const fn prepared_by(self, prepare: fn() -> Result<()>) -> Self {
@@ -53,7 +53,7 @@ pub(crate) const fn long(name: &'static str, run: Test) -> Scenario {
         run,
         quick: false,
         balance: Balance::Asked,
-        are_unlike: false,
+        are_unlike: true,
         prepare: || Ok(()),
     }
 }

@@ -61,7 +61,7 @@ struct Group {
 /// All scenarios, by the kind of cluster that they need.
 fn groups(seed: u64) -> [Group; 5] {
     let (payload, encryption, balance) = (Payload::LastBuild, Encryption::Plain, Balance::Asked);
-    let usual = Spec { size: SIZE, seed, payload, encryption, balance, are_unlike: false };
+    let usual = Spec { size: SIZE, seed, payload, encryption, balance, are_unlike: true };
     // Under emulation, the debug kernel cannot bring up more than ten CPUs in time.
     let nodes = if image::kernel() == Kernel::Debug { 2 } else { SIZE.nodes };
     let wide = Spec { size: Size { nodes, wide: Some(1), ..SIZE }, ..usual };
