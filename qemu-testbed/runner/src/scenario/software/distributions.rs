@@ -15,7 +15,7 @@ use crate::ui::Step;
 const TESTING: usize = 2;
 /// Few files are the same in both releases, and the guests would need minutes to copy these.
 const REMOVE_COMPILERS: &str = "cd /usr && rm -rf src include libexec/gcc share/perl \
-    bin/{cargo,rust*,perf,*lto-dump*} lib/{gcc,rustlib,python3/dist-packages/perf*} \
+    bin/{cargo,rust*,perf,*lto-dump*} lib/{gcc,rustlib,udev/hwdb*,python3/dist-packages/perf*} \
     lib/x86_64-linux-gnu/{libLLVM*,libclang*,librustc*,libz3*,lib?san*,*.a,perl} && sync";
 
 pub(crate) fn prepare() -> Result<()> {

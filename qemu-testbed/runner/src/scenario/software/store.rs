@@ -2,9 +2,13 @@
 
 use anyhow::{ensure, Context, Result};
 
+use crate::instance::ready;
+use crate::support::balancer;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::environments::Environment::Virtual;
 use crate::support::environments::{describe, protect, set_up, start_over, Project};
+use crate::support::module::AWAIT_INITS;
+use crate::support::released::UNLOAD;
 use crate::ui::Step;
 
 const REPLICA: usize = 2;
@@ -46,12 +50,24 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
 
     jobs.iter().try_for_each(|job| job.finish(cluster))?;
     cluster.sh(3, "rm /var/lib/filler")?;
-    start_over(cluster, &[])?;
-    eventually("the environment to be removed", 6 * SOON, || {
+    // Without jobs, the nodes can do with the timeouts of real machines, which saves minutes here.
+    let usual = balancer::timescale(cluster)?;
+    set_timescale(cluster, 1.0)?;
+    eventually("the environment to be removed", 3 * SOON, || {
         // Searching the store takes seconds.
         let is_freed = used_mb(cluster)? + LARGE_MB / 2 < before;
         Ok((is_freed && copies(cluster)? == 0).then_some(()))
-    })
+    })?;
+    set_timescale(cluster, usual)?;
+    start_over(cluster, &[])
+}
+
+fn set_timescale(cluster: &mut Cluster, value: f64) -> Result<()> {
+    let edit = format!("sed -i 's/^timescale = .*/timescale = {value}/' /etc/holon/nodes.toml");
+    for node in 1..=cluster.len() {
+        cluster.sh(node, &format!("{AWAIT_INITS}; {UNLOAD} && {edit} && sync"))?;
+    }
+    ready::start_daemons(cluster.instance())
 }
 
 /// The job is unprotected for that reason, although its checkpoint alone would fit.
