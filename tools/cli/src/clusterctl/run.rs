@@ -78,9 +78,9 @@ pub struct RunArgs {
     pub may_leave: bool,
     /// Make the job independent of its home's disk, so that it can move to any node for good
     ///
-    /// The job carries its working directory. It also sees the NFS mounts of its home, /usr, /opt
-    /// and /etc read-only, and a private /tmp, /var/tmp and /dev/shm, but not the rest of the disk.
-    /// This implies --detach.
+    /// The job carries its working directory. It also gets its software, the data to which its
+    /// arguments and links lead, the NFS mounts of its home, and a private /tmp, /var/tmp and
+    /// /dev/shm, but not the rest of the disk. This implies --detach.
     #[arg(long, help_heading = MOVING)]
     pub portable: bool,
     /// Take DIR along too when the job moves or is saved; implies --portable, and may be repeated

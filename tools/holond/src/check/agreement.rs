@@ -77,7 +77,12 @@ pub(super) fn check_cpu(host: &Host, others: &Others, report: &mut Report) {
 
 /// The names in use on either machine that do not have the same ID on both.
 fn differences(kind: &str, ours: &Names, theirs: &Names, node: &str) -> Vec<String> {
+    // A job may have a group that another node lacks, if its ID grants nothing there.
+    let is_free =
+        |id: &u32, names: &Names| kind == "group" && !names.ids.values().any(|it| it == id);
     let differs = |name: &String| match (ours.ids.get(name), theirs.ids.get(name)) {
+        (None, Some(there)) if is_free(there, ours) => None,
+        (Some(here), None) if is_free(here, theirs) => None,
         (Some(here), Some(there)) => (here != there)
             .then(|| format!("{kind} {name} has ID {here} here but {there} on {node}")),
         (None, Some(there)) => {

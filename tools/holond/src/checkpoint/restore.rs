@@ -45,7 +45,7 @@ pub(crate) fn as_new_job(
     progress: Progress<'_>,
 ) -> Result<Option<ProcessId>, ApiError> {
     progress("checking its processes and files".into());
-    let mut saved = Saved::read(&it.files.digests, reader, &account).map_err(refused)?;
+    let mut saved = Saved::read_exported(it, reader, &account, progress).map_err(refused)?;
     saved.confine(&account, &caller.limits).map_err(refused)?;
     saved.check_node(it, &account)?;
     check_ports(it, &saved, &account, None)?;

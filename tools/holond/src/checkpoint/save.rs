@@ -257,9 +257,9 @@ impl Attempt<'_> {
         }
         self.memo.seen = self.job.software.clone();
         self.memo.own_nfs = nfs::of_home_only(&self.it.files, &self.job);
-        if !self.job.is_exported {
-            self.writer.section(needs::SECTION, &self.job.software).map_err(failed)?;
-        }
+        let mut software = self.job.software.clone();
+        software.places.retain(|_| !self.job.is_exported);
+        self.writer.section(needs::SECTION, &software).map_err(failed)?;
         stubs::save_absent(&self.job, self.writer).map_err(failed)?;
         (self.progress)("saving its files".into());
         self.memo.software.warm_up(&self.it.files, &self.job);

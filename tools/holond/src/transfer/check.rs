@@ -51,9 +51,7 @@ pub(crate) fn for_checkpoint(
     of_processes(it, &candidate, requester)?;
     let budget = if candidate.is_exported { Budget::EXPORTED } else { Budget::SHARED };
     add_plan(it, &mut candidate, budget)?;
-    if !candidate.is_exported {
-        needs::describe_installation(&it.files, &mut candidate)?;
-    }
+    needs::describe_installation(&it.files, &mut candidate)?;
     Ok(candidate)
 }
 

@@ -14,7 +14,7 @@ use crate::job_files::digest::{path_of, Cache};
 use crate::job_files::libraries::restore::Software;
 use crate::job_files::software::needs::{self, Located};
 use crate::job_files::stubs::Continuity;
-use crate::job_files::{kernel_state, Audience};
+use crate::job_files::{kernel_state, Audience, Progress};
 use crate::transfer::terminal;
 use anyhow::{ensure, Context, Result};
 use holon_api::arg::shortened;
@@ -41,9 +41,23 @@ pub(super) struct Saved<'a> {
 }
 
 impl<'a> Saved<'a> {
-    /// Reads an exported file.
+    /// Reads a file whose job uses the software of this node.
     pub(super) fn read(digests: &Cache, reader: &'a Reader, account: &Account) -> Result<Self> {
         let kind = (Audience::User, Located::default());
+        Self::read_with(digests, reader, account, kind, &|job| Processes::read(reader, job))
+    }
+
+    /// Reads an exported file, and fetches the installation of its job if another node has saved it.
+    pub(super) fn read_exported(
+        it: &Checkpoints,
+        reader: &'a Reader,
+        account: &Account,
+        progress: Progress<'_>,
+    ) -> Result<Self> {
+        let named = reader.optional_section(needs::SECTION)?.unwrap_or_default();
+        let is_here = read_job(reader)?.node == it.node.name();
+        let located = needs::import(&it.files, named, (account, is_here), progress);
+        let (kind, digests) = ((Audience::User, located), &it.files.digests);
         Self::read_with(digests, reader, account, kind, &|job| Processes::read(reader, job))
     }
 

@@ -53,9 +53,11 @@ impl Software {
         // Such a checkpoint brings its own `/etc`.
         let is_in_etc = |it: &SystemFile| is_trusted && path_of(&it.path).starts_with("/etc");
         all.retain(|it| (!is_in_etc(it) || it.content.is_some()) && path_of(&it.path) != MARKER);
-        // Only root can enter the store.
+        // Only root can enter the store, and it must not test a user's guesses at any content.
         let stored = |it: &SystemFile| seen.stored(path_of(&it.path));
-        all.retain(|it| !stored(it).is_some_and(|path| is_installed(it, &path, digests)));
+        all.retain(|it| {
+            !stored(it).is_some_and(|path| is_trusted && is_installed(it, &path, digests))
+        });
         let is_seen = |file: &SystemFile| {
             let (path, tops) =
                 (path_of(&file.path), SYSTEM.iter().chain(&SERVICES).chain(&["/etc"]));

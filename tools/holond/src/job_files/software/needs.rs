@@ -24,7 +24,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The section of a stored checkpoint that has the [`Software`] of its job.
+/// The section of a checkpoint that has the [`Software`] of its job.
 pub(crate) const SECTION: &str = "software";
 
 /// Limits the places that go with a job.
@@ -209,6 +209,23 @@ pub(crate) fn fetch(
             log::info!("cannot fetch the software of a checkpoint: {error:#}");
         }
     }
+}
+
+/// Finds the installation of an exported checkpoint, which is untrusted. Any user may read that of
+/// any node. `is_here` tells that this node has saved the job.
+pub(crate) fn import(
+    it: &Arc<JobFiles>,
+    named: Software,
+    (user, is_here): (&Account, bool),
+    progress: Progress<'_>,
+) -> Located {
+    // A job that has seen this node's own would have seen its upgrades too.
+    let is_wanted = |it: &Installation| {
+        it.tree.user().is_none() && user.sandbox.is_none() && !(is_here && it.source == Source::Own)
+    };
+    let software = Software { installation: named.installation.filter(is_wanted), places: vec![] };
+    fetch(it, (&software, user), &[], progress);
+    locate(it, &software, user).unwrap_or(Located { is_upgraded: true, ..Located::default() })
 }
 
 /// Whether this node has the original of a place, in the version that the job has.

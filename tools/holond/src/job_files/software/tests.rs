@@ -265,6 +265,28 @@ fn a_copy_stays_while_a_checkpoint_needs_it() {
 }
 
 #[test]
+fn an_exported_checkpoint_can_name_only_an_installation() {
+    holon_simkit::needs_root!();
+    let pair = Pair::new();
+    pair.write("0/usr/bin/jq", "only at home");
+    pair.write("env/a", "");
+    let places = pair.place(&root(), "env").places;
+    let import = |named| needs::import(&pair.nodes[1], named, (&root(), false), &drop);
+    let found = import(Software { places: places.clone(), ..pair.installation() });
+    assert!(!found.is_upgraded && found.software.places.is_empty());
+    assert!(found.software.stored(Path::new("/usr/bin/jq")).is_some_and(|it| it.exists()));
+    let naming = |tree| {
+        let installation =
+            Some(Installation { tree, release: 0, source: Source::Stored("/".into()) });
+        Software { installation, places: Vec::new() }
+    };
+    let of_user = import(naming(places[0].tree.clone().expect("listed")));
+    let unknown = import(naming(TreeId::new(None, &[1])));
+    assert!(unknown.is_upgraded);
+    assert_eq!([of_user.software, unknown.software], [Software::default(), Software::default()]);
+}
+
+#[test]
 fn a_listing_cannot_lead_out_of_its_tree() {
     let id = TreeId::new(None, &[1]);
     let is_valid = |entries: &[(&str, &str)]| {
