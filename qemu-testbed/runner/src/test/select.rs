@@ -19,6 +19,7 @@ pub(super) const SOAK: &[&str] = &[
     "pressure",
     "soak",
     "soak-short",
+    "upgrade-record-0-2-0",
 ];
 
 /// The default on the small kernels: short scenarios that take the locks of each subsystem.
