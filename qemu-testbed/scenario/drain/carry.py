@@ -200,7 +200,8 @@ def bring_back(jobs: list[int]) -> None:
 
 def refused(reason: str, options: str = "") -> None:
     said = " ".join(sh(f"clusterctl drain node1 {options} 2>&1; true").split())
-    assert "safe to power off: no" in said and reason in said, said
+    print(said, file=sys.stderr)
+    assert "safe to power off: no" in said and reason in said
 
 
 def shared() -> None:
