@@ -68,9 +68,8 @@ pub(crate) fn leave(it: &HomeMoves, how: &LeaveHome) -> Result<JobMoved, Blocked
         let candidate = crate::home_move::check::all(it, how)?;
         // A cancelled drain may have left this from an earlier move.
         it.departed.lock().remove(&job);
-        let (turn, before_freeze) = (&turn, &|| Ok(()));
-        let attempt =
-            Attempt { it, turn, job: &candidate, to, requester, goes_down, before_freeze };
+        let (turn, copy_shared) = (&turn, &|| Ok(()));
+        let attempt = Attempt { it, turn, job: &candidate, to, requester, goes_down, copy_shared };
         let result = attempt.run(work);
         let _work = it.pacing.work(Duration::ZERO);
         attempts += 1;
@@ -141,8 +140,8 @@ pub(super) struct Attempt<'a> {
     pub(super) to: u32,
     pub(super) requester: u32,
     pub(super) goes_down: bool,
-    /// Called when the new home is ready.
-    pub(super) before_freeze: &'a (dyn Fn() -> Result<(), Blocked> + Sync),
+    /// Provides the directories of a group. The copies of deleted files are then made in them.
+    pub(super) copy_shared: &'a (dyn Fn() -> Result<(), Blocked> + Sync),
 }
 
 impl Attempt<'_> {
@@ -183,11 +182,11 @@ impl Attempt<'_> {
         self.prepare(&record, etc, &is_etc_sent, &sender)?;
         sender.send_ahead(self.provide_used(&mut software)?)?;
         let mut carried = moving::Departure::begin(&it.files, job, (&record, to), &report)?;
+        (self.copy_shared)()?;
         kernel_state::transfer::send(&it.files, job, to, &mut sender)?;
         // This keeps most of the writing out of the downtime.
         job.write_back();
         work.set(None);
-        (self.before_freeze)()?;
         if handover::applies_to(&record) {
             let progress = |text: String| turn.report(text);
             let mut handover = Handover::new(it, job, (to, requester), &progress)?;

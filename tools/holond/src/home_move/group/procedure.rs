@@ -149,13 +149,13 @@ impl Party<'_> {
             reunion::unpin(self.it, number);
         }
         let inner = Mutex::new(Ok(()));
-        let before_freeze = || {
+        let copy_shared = || {
             let result = self.run_from(index + 1);
             inner.lock().clone_from(&result);
             result
         };
-        let (it, turn, before_freeze) = (self.it, &self.turns[&number], &before_freeze);
-        let result = Attempt { it, turn, job, to, requester, goes_down, before_freeze }.run(None);
+        let (it, turn, copy_shared) = (self.it, &self.turns[&number], &copy_shared);
+        let result = Attempt { it, turn, job, to, requester, goes_down, copy_shared }.run(None);
         inner.lock().clone()?;
         let (_, copied_bytes) = result.map_err(|stays| of_member(number, stays))?;
         self.progress.lock().left.insert(number, copied_bytes);
