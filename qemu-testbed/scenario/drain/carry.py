@@ -8,6 +8,7 @@ import json
 import shlex
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 from login import LIMIT, SSH, account, allow_logins, eventually, login_jobs, same, sh
@@ -187,6 +188,10 @@ def locks():
         eventually("the release", lambda: not is_locked())
 
 
+def are_all_up() -> bool:
+    return sh("clusterctl status -o json | jq '.nodes_up == .nodes_total'") == "true"
+
+
 def homes(jobs: list[int]) -> set[str]:
     return {show(job)["home"] for job in jobs}
 
@@ -196,6 +201,11 @@ def bring_back(jobs: list[int]) -> None:
     eventually("the returns", lambda: homes(jobs) == {"node1"})
     for job in jobs:
         works(job)
+
+
+def check_table(directory: Path, jobs: list[int]) -> None:
+    written = (directory / "carry-table.out").read_text().splitlines()
+    same(sorted(written), sorted(line for job in jobs for line in log(job)))
 
 
 def refused(reason: str, options: str = "") -> None:
@@ -229,8 +239,7 @@ def shared() -> None:
         # Each has the file open only for a moment, and a restart must not lose what is known.
         jobs = [start("carry-table", HOME) for _ in range(3)]
         sh("systemctl restart holond")
-        nodes_up = "clusterctl status -o json | jq '.nodes_up == .nodes_total'"
-        eventually("the other nodes", lambda: sh(nodes_up) == "true")
+        eventually("the other nodes", are_all_up)
         drain(jobs)
         (host,) = homes(jobs)
         third = "node3" if host == "node2" else "node2"
@@ -243,8 +252,7 @@ def shared() -> None:
         bring_back(jobs[:2])
         for job in jobs[:2]:
             finish(job)
-        rows_written = (HOME / "carry-table.out").read_text().splitlines()
-        same(sorted(rows_written), sorted(line for job in jobs for line in log(job)))
+        check_table(HOME, jobs)
 
 
 def divided() -> None:
@@ -263,8 +271,32 @@ def divided() -> None:
             works(job)
         for job in jobs:
             finish(job)
-        rows_written = (WORK / "carry-table.out").read_text().splitlines()
-        same(sorted(rows_written), sorted(line for job in jobs for line in log(job)))
+        check_table(WORK, jobs)
+
+
+def interrupted() -> None:
+    """The runner kills a daemon or a job while these are stopped. The rest goes on together."""
+    with files():
+        jobs = [start("carry-table", WORK) for _ in range(3)]
+        Path("/run/carry-victim").write_text(str(jobs[0]))
+        print(sh("clusterctl drain node1 2>&1; true", 4 * LIMIT), file=sys.stderr)
+        eventually("the daemons", are_all_up)
+        print(sh("clusterctl drain node1 --watch 2>&1; true", 4 * LIMIT), file=sys.stderr)
+        running = [job for job in jobs if show(job)["state"] == "running"]
+        assert set(running) >= set(jobs[1:]), [show(job) for job in jobs]
+        for job in running:
+            works(job)
+        same(len(homes(running)), 1)
+        bring_back(running)
+        for job in running:
+            finish(job)
+        if running != jobs:
+            # It may have been killed between a row and the line of its log.
+            extra = Counter((WORK / "carry-table.out").read_text().splitlines())
+            extra.subtract(line for job in jobs for line in log(job))
+            assert min(extra.values()) == 0 and extra.total() <= 1, extra
+        else:
+            check_table(WORK, jobs)
 
 
 def end_run(job: int, name: str, by: int) -> None:

@@ -144,7 +144,25 @@ pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
 
 /// An ordinary job leaves with its files on request. Those that cooperate leave together.
 pub(crate) fn carry(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "drain/carry.py on_request locks shared divided")
+    play(cluster, "drain/carry.py on_request locks shared")
+}
+
+/// The move of jobs that share a directory fails halfway. None stays stopped, and no row is lost.
+pub(crate) fn divided(cluster: &mut Cluster) -> Result<()> {
+    const DAEMON: &str = "systemctl kill --kill-whom=main -s KILL holond";
+    const JOB: &str = "clusterctl job kill $(cat /run/carry-victim) -s KILL";
+    cluster.sh(1, "clusterctl cordon node3")?;
+    play(cluster, "drain/carry.py divided")?;
+    // The first job is the last to leave, so the others are ahead of it.
+    for (node, stopped, fault) in [(1, 3, JOB), (1, 3, DAEMON), (2, 1, DAEMON)] {
+        let count = "$(pgrep -c -r T -f '^perl .*carry-append')";
+        let wait = format!("until [ {count} -ge {stopped} ]; do sleep 0.1; done");
+        let line = format!("timeout 300 sh <<'END' && {fault}\n{wait}\nEND");
+        let watcher = cluster.begin(node, &line)?;
+        play(cluster, "drain/carry.py interrupted").context(format!("node{node}: {fault}"))?;
+        ensure!(watcher.finish()?.status.success(), "`{fault}` was not run on node{node}");
+    }
+    cluster.sh(1, "clusterctl uncordon node3").map(drop)
 }
 
 /// The runs of a sweep work in one copy while their node is off, and each result arrives once.

@@ -88,6 +88,7 @@ const ORDER: &[&[Scenario]] = &[
         quick("drain-round-trip", |cluster| play(cluster, "drain/carry.py round_trip")).packaged(),
         long("drain-carry", drain::carry).packaged(),
         long("drain-sweep", drain::sweep).packaged(),
+        long("drain-divided", drain::divided).packaged(),
         long("drain-conflict", drain::conflict).packaged(),
         long("drain-nohup", drain::nohup).packaged(),
         long("drain-between-kernels", drain::between_kernels)
