@@ -40,6 +40,8 @@ pub(super) struct Search<'a> {
     finder: Finder,
     /// The paths that the job was given, and that have not been followed yet.
     pending: Vec<PathBuf>,
+    /// How many of the finder's working directories the job has from the start.
+    named: usize,
     /// How much more is carried without a request.
     room: u64,
 }
@@ -69,7 +71,7 @@ impl<'a> Search<'a> {
             let named = values.filter(|it| !it.is_empty()).map(|it| cwd.join(path_of(it)));
             Ok((finder, command.into_iter().chain(named).collect()))
         })?;
-        Ok(Self { account, finder, pending, room: IMPLICIT_LEN_MAX })
+        Ok(Self { account, finder, pending, named: carried.len(), room: IMPLICIT_LEN_MAX })
     }
 
     /// The environments inside a working directory that are too large to copy for each job.
@@ -110,6 +112,9 @@ impl<'a> Search<'a> {
             }
             Ok(())
         })?;
+        let data = &finder.working[self.named..];
+        let mut given = Given::default();
+        given.data.extend(data.iter().map(|it| it.as_os_str().into()));
         let mut carried = finder.working;
         carried.sort();
         carried.dedup_by(|inner, outer| inner.starts_with(outer));
@@ -122,7 +127,6 @@ impl<'a> Search<'a> {
             finder.places.into_iter().partition(|(path, _)| covers(path));
         let is_given =
             |path: &Path| is_carried(path) || places.iter().any(|(top, _)| path.starts_with(top));
-        let mut given = Given::default();
         let covering = covering.iter().filter(|it| it.1 > Need::Possible).map(|it| &it.0);
         // The links in a temporary directory cannot be recreated, because the job has its own.
         let lost_links = finder.links.iter().filter(|it| it.ancestors().any(is_temporary));

@@ -17,6 +17,9 @@ pub(crate) struct Given {
     /// What a portable job sees read-only when its command starts, in order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) places: Vec<(Arg, Need)>,
+    /// The directories that it carries only because an argument or a link leads there.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) data: Vec<Arg>,
     /// The symbolic links on the ways to its files.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) ways: Vec<Arg>,

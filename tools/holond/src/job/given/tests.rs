@@ -1,5 +1,6 @@
 //! Chooses the files of made-up jobs.
 
+use crate::cluster::record::carried::Carried;
 use crate::job::carried::{choose, Chosen};
 use holon_api::request::RunSpec;
 use std::fs::{self, File};
@@ -44,8 +45,12 @@ impl Disk {
         let root = crate::host::users::Account { home: format!("{top}home"), ..root };
         let jobs = crate::daemon::tests::daemon().jobs.clone();
         let Chosen { carried, given } = choose(&jobs, &mut spec, &root).expect("chosen");
-        let kind = |is_partial| if is_partial { "part" } else { "carry" };
-        let carried = carried.iter().map(|it| (kind(it.is_partial), it.path.to_lossy()));
+        let kind = |it: &Carried| match it.is_partial {
+            true => "part",
+            false if given.data.contains(&it.path) => "data",
+            false => "carry",
+        };
+        let carried = carried.iter().map(|it| (kind(it), it.path.to_lossy()));
         let places = given.places.iter().map(|it| ("read", it.0.to_lossy()));
         let ways = given.ways.iter().map(|it| ("link", it.to_lossy()));
         let missing = given.unavailable.iter().map(|it| ("lack", it.clone()));
@@ -70,7 +75,7 @@ fn links_and_arguments_lead_to_data_that_is_carried_or_read() {
     let disk = Disk::with(&files, &links);
     disk.allocate("large/a", (1 << 30) + 1);
     let found = disk.choose(&["true", "@one/deck", "--to=@out", "..", "@none"], &[], &[], false);
-    let carried = ["carry @deeper", "carry @out", "carry @p", "carry @small"];
+    let carried = ["data @deeper", "data @out", "carry @p", "data @small"];
     assert_eq!(found, [&carried[..], &["read @large", "read @one/deck"]].concat());
 }
 

@@ -6,6 +6,7 @@ use super::usage::{directory_of, Usage};
 use crate::cluster::record::JobRecord;
 use crate::host::{cgroup, mounts, rights};
 use crate::job::{writes, Jobs};
+use crate::job_files::digest::path_of;
 use nix::fcntl::{AtFlags, AT_FDCWD};
 use nix::unistd::{faccessat, AccessFlags};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -100,7 +101,10 @@ fn footprint(jobs: &Jobs, record: &JobRecord, nfs: &[PathBuf]) -> Option<Footpri
                 || TEMPORARY.iter().any(|it| path == Path::new(it))
                 || usage.temporary.contains(path)
         };
-        let working = if record.is_portable() { &originals } else { &usage.working };
+        // Many jobs link to one data set, which they share only if one of them writes there.
+        let is_data = |path: &PathBuf| record.given.data.iter().any(|it| path_of(it) == path);
+        let named = Vec::from_iter(originals.iter().filter(|it| !is_data(it)).cloned());
+        let working = if record.is_portable() { &named } else { &usage.working };
         let is_own = |path: &&PathBuf| is_copied(path) && !is_common(path);
         let may_write = |path: &PathBuf| {
             faccessat(AT_FDCWD, path, AccessFlags::W_OK, AtFlags::AT_EACCESS).is_ok()
