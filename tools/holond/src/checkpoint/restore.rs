@@ -18,6 +18,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
 use crate::host::users::Account;
 use crate::init::proto::{Arrival, Portable, View};
+use crate::init::software::{Need, Place, Source};
 use crate::job::init_handle::InitHandle;
 use crate::job::lifecycle::{adopt, end, logout, start};
 use crate::job::{inits, namespaces, stdio};
@@ -229,6 +230,10 @@ fn describe(it: &Checkpoints, saved: &Saved<'_>, run: &JobRecord) -> Result<JobR
             (disk_node.map_or(Location::Portable, Location::Carried), true);
         record.has_terminal = saved.terminal.is_some();
         record.hostname = Some(saved.job.hostname.clone());
+        let lacks = |it: &&Place| it.source == Source::Missing && it.need == Need::Certain;
+        for place in saved.located.software.places.iter().filter(lacks) {
+            record.given.note_unavailable(place.path());
+        }
         if saved.located.is_upgraded {
             record.given.upgraded_on = Some(it.node.name().into());
         }

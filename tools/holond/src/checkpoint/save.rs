@@ -19,7 +19,8 @@ use crate::cluster::record::JobState;
 use crate::host::mounts::NfsMount;
 use crate::host::time::now_rfc3339;
 use crate::host::{clock, ipc, mounts, tasks};
-use crate::init::software::Software;
+use crate::init::portable::below;
+use crate::init::software::{Place, Software};
 use crate::job::inits;
 use crate::job::lifecycle::{end, loss};
 use crate::job::logs::held_log;
@@ -108,6 +109,8 @@ pub(crate) struct Saved {
     pub(crate) cpu: SavedCpu,
     /// The software that a restore needs, unless it is exported.
     pub(crate) trees: Option<Vec<Wanted>>,
+    /// Whether release 0.3.0 would refuse it, because it could not provide that.
+    pub(crate) is_marked: bool,
 }
 
 /// Appends a checkpoint of a job of this home to a file.
@@ -258,7 +261,11 @@ impl Attempt<'_> {
         self.memo.seen = self.job.software.clone();
         self.memo.own_nfs = nfs::of_home_only(&self.it.files, &self.job);
         let mut software = self.job.software.clone();
-        software.places.retain(|_| !self.job.is_exported);
+        // An export has the directories among its files. A restore may find the rest on this node.
+        let is_directory = |it: &Place| below(&self.job.root(), it.path()).is_dir();
+        software
+            .places
+            .retain(|it| !self.job.is_exported || it.tree.is_none() || !is_directory(it));
         self.writer.section(needs::SECTION, &software).map_err(failed)?;
         stubs::save_absent(&self.job, self.writer).map_err(failed)?;
         (self.progress)("saving its files".into());
@@ -407,7 +414,8 @@ impl Attempt<'_> {
         let total_bytes = total_bytes + files.total_bytes + noted.state_bytes;
         let (log_len, log, packets) = (files.log_len, noted.log, frozen.packets);
         let trees = (!job.is_exported).then(|| needs::wanted(&job.software));
-        let saved = Saved { commit, pause_us, total_bytes, log_len, log, packets, cpu, trees };
+        let saved =
+            Saved { commit, pause_us, total_bytes, log_len, log, packets, cpu, trees, is_marked };
         Ok((saved, Memory { all: processes.memory, pause, watch }))
     }
 }

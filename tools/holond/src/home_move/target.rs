@@ -11,8 +11,9 @@ use crate::cluster::table::{merge, store};
 use crate::host::mounts::{self, NfsMount};
 use crate::host::systemd;
 use crate::host::time::now_rfc3339;
+use crate::init::carried::{CarriedMount, Source};
 use crate::init::proto::{Displaced, View};
-use crate::init::software::Software;
+use crate::init::software::{Place, Software};
 use crate::job::lifecycle::{adopt, end, failure};
 use crate::job::namespaces::{self, awaits_arrival};
 use crate::job::{address, stdio};
@@ -22,12 +23,14 @@ use crate::job_files::copy::receive::Receiver;
 use crate::job_files::etc;
 use crate::job_files::libraries::store::create_root;
 use crate::job_files::software::needs;
+use crate::job_files::stubs;
 use crate::transfer::arrival::{arrival, portable_view};
 use crate::transfer::terminal;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::{ApiError, Code};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::iter::repeat;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -135,6 +138,7 @@ fn view(
         Location::Portable | Location::Carried(_) => {
             let found = needs::locate(&it.files, software, &record.account)?;
             ensure!(!found.is_upgraded, "its software has just changed; try again");
+            create_mount_points(record, &found.software, &carried)?;
             View::Portable(portable_view(&it.transfers, record, nfs, carried, found.software)?)
         }
         Location::Local | Location::Leaving if record.copies_files() => View::CarriedBack(arrival),
@@ -144,6 +148,26 @@ fn view(
             View::Displaced(Displaced { placeholders, nfs, log, arrival })
         }
     })
+}
+
+/// Makes room for the places that are inside the job's copies.
+fn create_mount_points(
+    record: &JobRecord,
+    software: &Software,
+    all: &[CarriedMount],
+) -> Result<()> {
+    let is_outermost = |place: &&Place| {
+        !software.present().any(|it| it.path != place.path && place.path().starts_with(it.path()))
+    };
+    for (place, mount) in software.present().filter(is_outermost).flat_map(|it| repeat(it).zip(all))
+    {
+        let inside = place.path().strip_prefix(mount.path());
+        if let (Ok(path), Source::Copy(copy)) = (inside, &mount.source) {
+            let is_directory = place.open(&record.account)?.metadata()?.is_dir();
+            stubs::create_mount_point(copy, path, is_directory)?;
+        }
+    }
+    Ok(())
 }
 
 /// This node's record of the same run, if it says that the job is moving here.

@@ -5,7 +5,7 @@
 
 use super::carried::STUB_OWNER;
 use super::Jobs;
-use crate::init::portable::{below, WRITABLE_ROOT};
+use crate::init::portable::{below, ABSENT_LISTING, WRITABLE_ROOT};
 use anyhow::Result;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
@@ -32,9 +32,11 @@ fn portable(jobs: &Jobs) -> Vec<u32> {
     ours.filter(|it| it.is_portable() && !it.is_service()).map(|it| it.job).collect()
 }
 
-/// The tmpfs of a portable job's root.
+/// The tmpfs of a portable job's root, if it has absent entries. The stubs of an ordinary job that
+/// is away are of another kind, and their access times mean nothing.
 fn top_of(jobs: &Jobs, job: u32) -> Option<PathBuf> {
-    Some(below(Path::new(&format!("/proc/{}/root", jobs.inits.get(job)?.pid)), WRITABLE_ROOT))
+    let root = PathBuf::from(format!("/proc/{}/root", jobs.inits.get(job)?.pid));
+    below(&root, ABSENT_LISTING).exists().then(|| below(&root, WRITABLE_ROOT))
 }
 
 /// Whether [`collect_all`] has something to do. It does not block.

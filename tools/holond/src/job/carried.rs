@@ -163,14 +163,14 @@ pub(super) fn mounts_for_start(jobs: &Jobs, record: &JobRecord) -> Result<Vec<Ca
 
 /// Another job that carries all or a part of this node's directory `path`.
 pub(crate) fn neighbour(jobs: &Jobs, job: u32, path: &Path) -> Option<u32> {
-    let overlaps = |it: &Carried| {
+    let overlaps = |record: &JobRecord, it: &Carried| {
         let is_nested = it.path().starts_with(path) || path.starts_with(it.path());
-        is_nested && !it.is_partial && it.node == Some(jobs.node.own())
+        is_nested && record.has_all_of(it) && it.node == Some(jobs.node.own())
     };
     let state = jobs.cluster.state();
     let is_active = |it: &&JobRecord| !matches!(it.state(), JobState::Ended | JobState::Lost);
     let mut others = state.jobs.all().filter(|it| it.job != job).filter(is_active);
-    others.find(|it| it.carried.iter().any(overlaps)).map(|it| it.job)
+    others.find(|job| job.carried.iter().any(|it| overlaps(job, it))).map(|it| it.job)
 }
 
 /// The files of a new job.
@@ -223,6 +223,7 @@ pub(crate) fn choose(
     if is_sandboxed {
         found = found.within(&all);
     }
+    found.given.node = Some(jobs.node.own()).filter(|_| !found.given.places.is_empty());
     let carried = |path: &PathBuf| Carried {
         restrictions: Restrictions::of(path),
         ..Carried::new(path, jobs.node.own(), shared.iter().any(|it| it.starts_with(path)))

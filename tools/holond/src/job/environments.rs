@@ -23,7 +23,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 /// Each place is a mount in the job, and an entry in its record.
-const PLACES_MAX: usize = 48;
+pub(crate) const PLACES_MAX: usize = 48;
 /// The most entries that are examined in one directory or search path.
 const NAMES_MAX: usize = 4096;
 /// The kernel's limit for one lookup.
@@ -91,6 +91,10 @@ pub(crate) fn is_small(top: &Path) -> bool {
     true
 }
 
+fn is_in_temporary(path: &Path) -> bool {
+    path.ancestors().any(is_temporary)
+}
+
 fn name_of(path: &Path) -> &[u8] {
     path.file_name().unwrap_or_default().as_bytes()
 }
@@ -119,6 +123,8 @@ pub(crate) struct Finder {
     pub(crate) working: Vec<PathBuf>,
     /// The existing directories of `PATH`.
     program_directories: Vec<PathBuf>,
+    /// The directories that a variable names by themselves, as activating an environment does.
+    named_prefixes: Vec<PathBuf>,
     pub(crate) places: BTreeMap<PathBuf, Need>,
     /// The links on the ways to the places.
     pub(crate) links: BTreeSet<PathBuf>,
@@ -151,11 +157,12 @@ impl Finder {
     }
 
     /// Whether a place may be inside a directory in which the job works. A build has a `bin` too,
-    /// but is neither hidden nor on the search path.
+    /// which may be on the search path, but it is not hidden, and no variable names it as a prefix.
     pub(crate) fn is_environment(&self, place: &Path, working: &Path) -> bool {
         let inner = place.strip_prefix(working).unwrap_or(place);
         let is_on_path = self.program_directories.iter().any(|it| it.parent() == Some(place));
-        is_on_path || inner.iter().any(|name| name.as_bytes().starts_with(b"."))
+        is_on_path && self.named_prefixes.iter().any(|it| it == place)
+            || inner.iter().any(|name| name.as_bytes().starts_with(b"."))
     }
 
     /// Adds one directory or file, whose path is resolved.
@@ -170,7 +177,7 @@ impl Finder {
         let Ok(data) = fs::symlink_metadata(path) else { return };
         // The files in a job's temporary directories keep their inode numbers, so the mount points
         // among them have to be the same on every home.
-        let is_in_temporary = path.ancestors().any(is_temporary);
+        let is_in_temporary = is_in_temporary(path);
         let need = if is_in_temporary { Need::Certain } else { need };
         let mut others = self.mount_points.iter().filter(|it| *it != path).chain(&self.working);
         let is_possible = (data.is_dir() || data.is_file() && !is_in_temporary)
@@ -266,8 +273,15 @@ impl Finder {
                 Some(prefix) if name == b"PATH" && !self.is_common(prefix) => {
                     self.add_prefix(prefix, need);
                 }
+                // It may be for output or a cache, which the job can create in its own `/tmp`.
+                _ if name != b"PATH" && is_in_temporary(&path) && !is_prefix() => {
+                    self.refused.extend((!is_temporary(&path)).then_some(path));
+                }
                 _ if is_search_path => self.add_member(&path, need),
-                _ => self.add_prefix(&path, need),
+                _ => {
+                    self.add_prefix(&path, need);
+                    self.named_prefixes.push(path);
+                }
             }
         }
     }

@@ -226,5 +226,10 @@ pub(super) fn software_for_start(jobs: &Jobs, record: &JobRecord) -> Software {
     let missing =
         places.iter().filter(|it| it.source == Source::Missing && it.need > Need::Possible);
     absent::report(jobs, record.job, &Vec::from_iter(missing.map(|it| it.path().to_owned())));
+    let is_replaced = |it: &Place| it.source == Source::Own && it.need == Need::Certain;
+    if record.given.node != Some(jobs.node.own()) && places.iter().any(is_replaced) {
+        let name = jobs.node.name().into();
+        jobs.cluster.change_job(record.job, |it| it.given.upgraded_on = Some(name));
+    }
     Software { installation: None, places }
 }

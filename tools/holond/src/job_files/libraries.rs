@@ -98,6 +98,12 @@ fn find(job: &Candidate, is_known: impl FnMut(&Link) -> bool) -> Result<Vec<Foun
         let why = format!("it has begun to use {}", new.path.display());
         return Err(Blocked::new(Cause::Change, why).fix("try again"));
     }
+    let is_shared = |it: &&Found| !job.is_exported && job.software.takes(&it.path);
+    if let Some(file) = all.iter().filter(is_shared).find(|it| it.access.is_written) {
+        let why =
+            format!("it writes to {}, which is read-only on other nodes", file.path.display());
+        return Err(Blocked::new(Cause::Job, why).fix("start it with --carry for that directory"));
+    }
     // The new home would open its own pipe of that name, which other programs may be using.
     if let Some(pipe) = all.iter().find(|it| it.data.file_type().is_fifo()) {
         let why = format!("it has the named pipe {} open", pipe.path.display());

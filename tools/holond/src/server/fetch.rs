@@ -74,8 +74,10 @@ fn release(api: &Api, record: &JobRecord, index: usize, note: String) -> Result<
 }
 
 /// The node that has the job's version of a directory, apart from the files of other programs.
-fn holder(carried: &Carried) -> Option<u32> {
-    carried.copy_on.or(carried.node.filter(|_| !carried.is_partial && carried.problem.is_none()))
+fn holder(record: &JobRecord, carried: &Carried) -> Option<u32> {
+    carried
+        .copy_on
+        .or(carried.node.filter(|_| record.has_all_of(carried) && carried.problem.is_none()))
 }
 
 fn fetch(
@@ -100,7 +102,7 @@ fn fetch(
     }
     let mut fetched = Vec::new();
     for (index, carried) in record.carried.iter().enumerate() {
-        let Some(node) = holder(carried) else { continue };
+        let Some(node) = holder(record, carried) else { continue };
         let path =
             if record.carried.len() == 1 { top.clone() } else { below(&top, carried.path()) };
         let (job, to, user) = (record.job, path.as_os_str().into(), user.clone());

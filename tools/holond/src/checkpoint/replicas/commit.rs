@@ -20,7 +20,7 @@ use crate::host::time::{age, now_rfc3339};
 use crate::job::logs::held;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::Progress;
-use anyhow::{ensure, Context, Result};
+use anyhow::{bail, ensure, Context, Result};
 use holon_checkpoint_file::{Commit, Format, Writer};
 use holon_cluster_state::stream::Stream;
 use std::borrow::Cow;
@@ -119,6 +119,7 @@ fn describe(job: &JobRecord, saved: &Saved) -> Stored {
         is_mixed: saved.cpu.is_mixed,
         restores: inherited_restores(job),
         trees: saved.trees.clone(),
+        is_marked: saved.is_marked,
         // It still holds in a stream, whose holders and software stay the same.
         obstacle: job.restore_obstacle().cloned(),
         ..Stored::default()
@@ -312,7 +313,12 @@ fn replicate(
         errors.join("; ")
     );
     errors.iter().for_each(|it| log::info!("job {}: cannot store a replica: {it}", job.job));
-    (new.holders, new.obstacle) = (holders, obstacle);
+    // Nor does a newer one survive without its software. Held output cannot wait for that.
+    let is_protected = has_replica && searches && !job.checkpoints.hold_output;
+    if let Some(obstacle) = obstacle.as_ref().filter(|it| it.is_software && is_protected) {
+        bail!("no node takes its software: {}", obstacle.why);
+    }
+    (new.holders, new.obstacle) = (holders, obstacle.map(|it| it.why));
     Ok(())
 }
 
@@ -424,6 +430,7 @@ pub(super) fn repair(
         // They may come back with their copies.
         holders.extend(silent);
     }
+    let obstacle = obstacle.map(|it| it.why);
     if obstacle.is_some() && last.obstacle.is_none() {
         // No node may have the software of this checkpoint any more.
         work.next_checkpoint = Timer::default();

@@ -1,6 +1,7 @@
 //! Three daemons without a module, each with its own directory, that call each other directly.
 
 mod streams;
+mod vetting;
 
 use super::copies::Missing;
 use super::resume::{self, RESTORES_MAX};
@@ -12,7 +13,7 @@ use crate::checkpoint::Checkpoints;
 use crate::cluster::failover::evidence;
 use crate::cluster::nodes::machines::tests::describe;
 use crate::cluster::record::carried::Carried;
-use crate::cluster::record::checkpoints::{FileId, LogMark, Stored};
+use crate::cluster::record::checkpoints::{FileId, LogMark, Stored, Wanted};
 use crate::cluster::record::files::Location;
 use crate::cluster::record::fit::tests::set;
 use crate::cluster::record::fit::SavedCpu;
@@ -42,6 +43,8 @@ struct Nodes {
     /// The requests that are lost, by their receiver and the start of their name.
     lost: Arc<Mutex<Vec<(u32, &'static str)>>>,
     work: Work,
+    /// The software of the next checkpoint.
+    trees: Option<Vec<Wanted>>,
     _directories: Vec<tempfile::TempDir>,
 }
 
@@ -79,7 +82,7 @@ impl Nodes {
                 state.mark_synced(peer);
             }
         }
-        Self { all, lost, work: Work::default(), _directories: directories }
+        Self { all, lost, work: Work::default(), trees: None, _directories: directories }
     }
 
     fn cluster(&self, slot: usize) -> &Arc<Cluster> {
@@ -98,6 +101,7 @@ impl Nodes {
             let commit = chain.writer.commit().expect("written");
             let (len, packets) = (bytes.len() as u64, PacketMark::default());
             let log = LogMark { len, ..LogMark::default() };
+            let trees = self.trees.clone();
             let cpu = SavedCpu { relies: set("abm aes"), is_mixed: false };
             Ok(Saved {
                 commit,
@@ -107,7 +111,8 @@ impl Nodes {
                 log,
                 packets,
                 cpu,
-                trees: None,
+                trees,
+                is_marked: false,
             })
         })
     }

@@ -40,30 +40,37 @@ pub(super) fn register(handle: &Arc<Checkpoints>) {
     });
 }
 
-/// Gives a holder the job's software, and returns why it could not restore the checkpoint.
+/// Why a holder could not restore a checkpoint.
+#[derive(Clone)]
+pub(super) struct Obstacle {
+    pub(super) why: String,
+    /// Whether it has failed to get the software. It may still have that of an earlier checkpoint.
+    pub(super) is_software: bool,
+}
+
+/// Gives a holder the job's software, and has it check the checkpoint.
 fn obstacle(
     cluster: &Cluster,
     (job, stored): (&JobRecord, &Stored),
     slot: u32,
     progress: Progress<'_>,
-) -> Option<String> {
+) -> Option<Obstacle> {
     let (trees, name) = (stored.trees.as_ref()?, cluster.node.config.name(slot));
+    let of = |why, is_software| Some(Obstacle { why: shortened_to(why, WHY_LEN_MAX), is_software });
     match transfer::send(cluster, (slot, false), trees, progress) {
         Ok(Ok(())) => {}
-        Ok(Err(blocked)) => return Some(blocked.error.why),
-        Err(Unsupported) => {
-            let has_own = trees.iter().any(|it| it.id.user().is_some() && !it.is_optional);
-            return has_own.then(|| format!("{name} runs release 0.3.0; upgrade Holon there"));
-        }
+        Ok(Err(blocked)) => return of(blocked.error.why, true),
+        Err(Unsupported) if !stored.is_marked => return None,
+        Err(Unsupported) => return of(format!("{name}: it runs release 0.3.0; upgrade it"), false),
     }
     progress(format!("checking that {name} can restore it"));
     let request = VetCheckpoint { record: Box::new(job.clone()), stored: stored.clone() };
     match cluster.call(slot, &request, ACTION_TIME) {
         Ok(()) => None,
-        // Release 0.3.0 does not know the request.
+        // Release 0.3.0 does not know the request, and gets this far if there are no trees.
         Err(CallError::Refused(error)) if error.code == Code::Failure => None,
-        Err(CallError::Refused(error)) => Some(format!("{name}: {}", error.why)),
-        Err(error) => Some(format!("{name}: {error}")),
+        Err(CallError::Refused(error)) => of(format!("{name}: {}", error.why), false),
+        Err(error) => of(format!("{name}: {error}"), false),
     }
 }
 
@@ -82,8 +89,7 @@ pub(super) struct Placed {
     pub(super) holders: Vec<u32>,
     /// Why other nodes have got no copy.
     pub(super) errors: Vec<String>,
-    /// See [`Stored::obstacle`].
-    pub(super) obstacle: Option<String>,
+    pub(super) obstacle: Option<Obstacle>,
 }
 
 /// Like [`copies::place`], but prefers a node that can restore the checkpoint. One that cannot
@@ -97,17 +103,18 @@ pub(super) fn place(
 ) -> Placed {
     let refusals = RefCell::new(Vec::new());
     let earlier = job.checkpoints.last.as_ref().and_then(|it| it.obstacle.clone());
+    let earlier = earlier.map(|why| Obstacle { why, is_software: false });
     let vet = |slot| {
         provide(slot)?;
-        let why = match slot {
+        let found = match slot {
             _ if slot == cluster.node.own() => None,
             _ if choice.vetted.contains(&slot) => earlier.clone(),
             _ => obstacle(cluster, (job, stored), slot, progress),
         };
-        let Some(why) = why else { return Ok(()) };
-        refusals.borrow_mut().push((slot, shortened_to(why.clone(), WHY_LEN_MAX)));
+        let Some(found) = found else { return Ok(()) };
+        refusals.borrow_mut().push((slot, found.clone()));
         if choice.searches {
-            bail!(why);
+            bail!(found.why);
         }
         Ok(())
     };

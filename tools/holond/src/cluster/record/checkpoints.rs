@@ -145,6 +145,9 @@ pub(crate) struct Stored {
     /// 0.3.0, which no replica is asked about.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) trees: Option<Vec<Wanted>>,
+    /// Whether release 0.3.0 would refuse it, because it could not provide that software.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_marked: bool,
     /// Why the node with the replica could not restore it. Only the job's user and root may see it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) obstacle: Option<String>,

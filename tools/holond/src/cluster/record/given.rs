@@ -1,10 +1,13 @@
 //! What a job's record says about the files that it was given beside its carried directories.
 
+use super::carried::Carried;
 use super::JobRecord;
 use crate::init::software::Need;
 use holon_api::arg::{shortened_to, Arg};
 use holon_api::rows::unavailable;
 use serde::{Deserialize, Serialize};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// The record is replicated, so it names only the first paths, and only the start of a long one.
@@ -17,6 +20,9 @@ pub(crate) struct Given {
     /// What a portable job sees read-only when its command starts, in order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) places: Vec<(Arg, Need)>,
+    /// The slot of the node that has their originals.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) node: Option<u32>,
     /// The directories that it carries only because an argument or a link leads there.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) data: Vec<Arg>,
@@ -27,7 +33,7 @@ pub(crate) struct Given {
     /// them. Only its user and root may see these.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) unavailable: Vec<String>,
-    /// The node on which it has continued with other versions of the system's software.
+    /// The node on which it has continued with other versions of its software.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) upgraded_on: Option<String>,
 }
@@ -48,10 +54,17 @@ impl Given {
 }
 
 impl JobRecord {
+    /// Whether all of a carried directory is the job's, although it may leave out its places.
+    pub(crate) fn has_all_of(&self, carried: &Carried) -> bool {
+        let is_inside =
+            |path: &Arg| Path::new(OsStr::from_bytes(path.as_bytes())).starts_with(carried.path());
+        !carried.is_partial || self.given.places.iter().any(|it| is_inside(&it.0))
+    }
+
     /// Tells its user in which ways its files have differed from those of the plain command.
     pub(crate) fn given_notes(&self) -> impl Iterator<Item = String> {
         let upgraded = self.given.upgraded_on.as_ref().map(|node| {
-            format!("it has continued with the software of {node}, because no node had its own")
+            format!("it has continued with the software of {node}, which may differ from its own")
         });
         unavailable(&self.given.unavailable).into_iter().chain(upgraded)
     }

@@ -3,12 +3,13 @@
 use super::*;
 use std::os::unix::fs::{symlink, PermissionsExt};
 
+/// It is not in a temporary directory, for which other rules apply.
 struct Disk(tempfile::TempDir);
 
 impl Disk {
     /// Each entry is an executable file, or a link of the form `NAME>TARGET`.
     fn with(entries: &[&str]) -> Self {
-        let disk = Self(tempfile::tempdir_in("/tmp").expect("a directory"));
+        let disk = Self(tempfile::tempdir_in("/home").expect("a directory"));
         for entry in entries {
             let (name, target) = entry.split_once('>').unwrap_or((entry, ""));
             let path = disk.path(name);
@@ -43,6 +44,7 @@ impl Disk {
 
 #[test]
 fn a_path_is_resolved_with_every_link_on_its_way() {
+    holon_simkit::needs_root!();
     let disk =
         Disk::with(&["srv/disk/samples/a", "home/disk>srv/disk", "home/p>home/disk/samples"]);
     let found = resolve(&disk.path("home/p/../samples/./a")).expect("there");
@@ -56,6 +58,7 @@ fn a_path_is_resolved_with_every_link_on_its_way() {
 
 #[test]
 fn an_activated_environment_comes_with_the_interpreter_that_it_links_to() {
+    holon_simkit::needs_root!();
     let disk = Disk::with(&[
         "home/venv/bin/python>home/.pyenv/versions/3/bin/python",
         "home/.pyenv/versions/3/bin/python",
@@ -73,6 +76,7 @@ fn an_activated_environment_comes_with_the_interpreter_that_it_links_to() {
 
 #[test]
 fn of_a_home_directory_only_the_software_is_taken() {
+    holon_simkit::needs_root!();
     let disk = Disk::with(&[
         "home/bin/tool",
         "home/.local/lib/python3/site-packages/a.py",
@@ -97,6 +101,7 @@ fn of_a_home_directory_only_the_software_is_taken() {
 
 #[test]
 fn a_program_and_a_library_lead_to_their_prefix() {
+    holon_simkit::needs_root!();
     let disk = Disk::with(&["a/bin/sim", "b/bin/python", "b/lib/python3/torch/lib/c.so", "c/run"]);
     let mut finder = disk.finder("home", &[]);
     let names = ["a/bin/sim", "b/lib/python3/torch/lib/c.so", "c/run"];
@@ -106,6 +111,7 @@ fn a_program_and_a_library_lead_to_their_prefix() {
 
 #[test]
 fn no_place_contains_a_directory_in_which_the_job_works() {
+    holon_simkit::needs_root!();
     let disk = Disk::with(&["app/bin/sim", "app/runs/1/deck", "src/out/x", "p/bin/tool"]);
     let finder = disk.finder("app/runs/1", &["PATH=@app/bin"]);
     assert_eq!(disk.names(finder.places.keys()), ["app/bin"]);
@@ -116,9 +122,18 @@ fn no_place_contains_a_directory_in_which_the_job_works() {
 }
 
 #[test]
+fn a_variable_does_not_make_a_temporary_directory_read_only() {
+    holon_simkit::needs_root!();
+    let (disk, cache) = (Disk::with(&[]), tempfile::tempdir_in("/tmp").expect("a directory"));
+    let finder = disk.finder("home", &[&format!("CACHE_PATH={}", cache.path().display())]);
+    assert!(finder.places.is_empty() && finder.refused.contains(cache.path()));
+}
+
+#[test]
 fn a_build_directory_is_no_environment() {
-    let disk = Disk::with(&["p/venv/bin/python", "p/.env/bin/python", "p/build/bin/sim"]);
-    let finder = disk.finder("p", &["PATH=@p/venv/bin"]);
+    holon_simkit::needs_root!();
+    let disk = Disk::with(&["p/venv/bin/python", "p/venv/lib/a", "p/.env/bin/a", "p/build/bin/a"]);
+    let finder = disk.finder("p", &["PATH=@p/venv/bin:@p/build/bin", "ACTIVE=@p/venv"]);
     let is_environment = |name| finder.is_environment(&disk.path(name), &disk.path("p"));
     assert_eq!(["p/venv", "p/.env", "p/build"].map(is_environment), [true, true, false]);
 }

@@ -131,7 +131,7 @@ pub(crate) fn original_around<'a>(
     user: &Account,
 ) -> Option<&'a Path> {
     let existing = path.ancestors().find_map(|it| canonical(user, it).ok())?;
-    let whole = record.carried.iter().filter(|it| it.node == Some(node) && !it.is_partial);
+    let whole = record.carried.iter().filter(|it| it.node == Some(node) && record.has_all_of(it));
     whole.map(Carried::path).find(|it| existing.starts_with(it))
 }
 

@@ -4,8 +4,11 @@ use super::results::copy_tree;
 use super::survey::{self, Pass};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::host::restrictions::Restrictions;
+use crate::host::rights;
+use crate::host::users::Account;
 use crate::init::portable::{below, CONFIGURATION, SCRATCH};
 use crate::init::software::Place;
+use crate::job::environments::may;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::{link_to, Candidate};
 use crate::job_files::copy::listing::{Item, Listing};
@@ -19,10 +22,11 @@ use crate::job_files::{Audience, Progress};
 use anyhow::{Context, Result};
 use holon_api::arg::Arg;
 use holon_checkpoint_file::{Content, Reader, Writer};
+use nix::unistd::AccessFlags;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::fs::File;
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{File, Metadata};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// The section with [`StoredFiles`].
@@ -165,6 +169,15 @@ struct Saver<'a> {
     read_bytes: u64,
 }
 
+/// The mode settles this for nearly all software, without a change of credentials.
+fn may_read(user: &Account, path: &Path) -> bool {
+    let is_plain = |it: Metadata| {
+        it.mode() & libc::S_IROTH != 0 || it.uid() == user.uid && it.mode() & libc::S_IRUSR != 0
+    };
+    path.symlink_metadata().is_ok_and(is_plain)
+        || rights::as_user(user, || Ok(may(path, AccessFlags::R_OK))).unwrap_or(false)
+}
+
 /// The entries of a tree as a part of another, in which it is at `top`.
 fn moved_below(top: &Path, listing: Listing<Content>) -> Listing<Content> {
     let moved = |path: &Path| top.iter().chain(path).collect::<PathBuf>();
@@ -179,13 +192,15 @@ impl<'a> Saver<'a> {
     /// An exported checkpoint has to be complete by itself, so it has the job's places too.
     fn places(&mut self) -> Result<Vec<(&'a Place, Listing<Content>)>> {
         let (job, mut all) = (self.job, Vec::<(&Place, _)>::new());
+        let user = &job.record.account;
         for place in job.software.present().filter(|it| job.is_exported && it.tree.is_some()) {
-            let top = place.open(&job.record.account)?;
+            let top = place.open(user)?;
             if top.metadata()?.is_dir()
                 && !all.iter().any(|it| place.path().starts_with(it.0.path()))
             {
                 let tree = Tree::new(File::open(link_to(&top))?, place.path(), None);
-                let scan = Scan { is_frozen: false, ..Scan::ORIGINAL };
+                let takes = |path: &Path| may_read(user, &link_to(&top).join(path));
+                let scan = Scan { is_frozen: false, takes: &takes, ..Scan::ORIGINAL };
                 all.push((place, self.tree(place.path(), tree, scan)?));
             }
         }
@@ -246,7 +261,7 @@ impl<'a> Saver<'a> {
             restrictions: Restrictions::of(&below(&job.root(), place.path())),
             path: place.path.clone(),
             node: Some(place.node.clone()),
-            is_partial: false,
+            is_partial: listing.values().any(Item::is_stub),
             entries: entries(listing),
         }));
         if job.record.is_portable() {

@@ -12,6 +12,7 @@ use crate::job_files::digest::path_of;
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::arg::Arg;
 use holon_filetree::Capacity;
+use nix::errno::Errno;
 use nix::fcntl::{fallocate, FallocateFlags, OFlag};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
@@ -76,6 +77,10 @@ impl Supply for Tree {
     }
 }
 
+fn accept_existing(error: std::io::Error) -> std::io::Result<()> {
+    (error.kind() == std::io::ErrorKind::AlreadyExists).then_some(()).ok_or(error)
+}
+
 pub(crate) struct Mirror {
     tree: Tree,
     /// What the tree contains.
@@ -89,7 +94,7 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
-    /// The tree counts as empty.
+    /// The tree counts as empty. It may have the mount points of places, and the ways to them.
     pub(crate) fn new(tree: Tree) -> Self {
         let attributes = Attributes { mode: 0o700, ..Attributes::default() };
         let top = Item { form: Form::Directory, attributes, number: 0, born: None, same_as: None };
@@ -135,7 +140,7 @@ impl Mirror {
         for (path, item) in &wanted {
             if let (Form::Stub { is_directory }, None) = (&item.form, self.present.get(path)) {
                 let (parent, name) = self.tree.locate(path)?;
-                stub::create(&parent, name, *is_directory)?;
+                stub::create(&parent, name, *is_directory).or_else(accept_existing)?;
                 self.touched.extend(path.parent().map(Into::into));
                 self.present.insert(path.clone(), item.clone());
             }
@@ -176,7 +181,11 @@ impl Mirror {
     fn prepare(&mut self, path: &Path, new: &Item) -> Result<()> {
         if !self.present.contains_key(path) {
             path.parent().map(|parent| self.touch(parent)).transpose()?;
-            self.tree.create(path, new)?;
+            match self.tree.create(path, new) {
+                Err(error)
+                    if new.is_directory() && error.downcast_ref() == Some(&Errno::EEXIST) => {}
+                created => created?,
+            }
             self.present.insert(path.into(), new.convert(|_| Ok(Chunks::default()))?);
             self.touched.insert(path.into());
         }

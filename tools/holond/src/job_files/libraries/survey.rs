@@ -69,7 +69,7 @@ pub(crate) struct Access {
     pub(crate) is_mapped: bool,
     /// Whether one of its descriptors is only for reading.
     pub(crate) is_read: bool,
-    is_written: bool,
+    pub(super) is_written: bool,
     is_executed: bool,
 }
 

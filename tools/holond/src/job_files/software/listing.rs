@@ -172,9 +172,10 @@ impl Listing {
     /// Whether two similar files, one from each of these listings, must have the same content.
     ///
     /// The files of a package have its date. Two distributions may build the same package on the
-    /// same date, so that proves nothing between them.
+    /// same date, so that proves nothing between them. Nor do the times of files with different
+    /// paths, which may have been written in one tick of the clock.
     pub(super) fn proves_equal(&self, ours: &Entry, other: &Self, theirs: &Entry) -> bool {
-        self.release == other.release
+        (self.release, &self.top) == (other.release, &other.top)
             && (ours.modified, ours.changed) == (theirs.modified, theirs.changed)
     }
 }

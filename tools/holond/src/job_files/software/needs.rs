@@ -8,14 +8,17 @@ use crate::cluster::record::checkpoints::Wanted;
 use crate::host::restrictions::Restrictions;
 use crate::host::rights;
 use crate::host::users::Account;
+use crate::init::carried::is_reserved;
+use crate::init::portable::is_provided;
 use crate::init::software::{Installation, Need, Place, Software, Source};
 use crate::job::absent;
-use crate::job::environments::program_of;
+use crate::job::environments::{program_of, PLACES_MAX};
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::{packages, JobFiles, Progress};
 use crate::rpc::request;
 use anyhow::{bail, Context, Result};
+use holon_filetree::names::is_plain;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -111,6 +114,8 @@ pub(crate) fn describe(it: &JobFiles, job: &mut Candidate, budget: Budget) -> Re
         }
     }
     match job.record.is_portable() {
+        // The restore of the file reports what it lacks.
+        true if job.is_exported => {}
         true => absent::report(&it.jobs, job.record.job, &left_behind),
         // An ordinary job waits for what it leaves.
         false => places.retain(|it| it.tree.is_some()),
@@ -205,14 +210,19 @@ pub(crate) fn fetch(
         place.is_some_and(|place| is_unchanged(it, user, place))
     };
     for id in software.trees().filter(|id| !is_original(id)) {
-        if let Err(error) = transfer::fetch(it, id, &suppliers, progress) {
+        let progress = |line| {
+            software.trees().for_each(|id| drop(store::find(it, id)));
+            progress(line);
+        };
+        if let Err(error) = transfer::fetch(it, id, &suppliers, &progress) {
             log::info!("cannot fetch the software of a checkpoint: {error:#}");
         }
     }
 }
 
-/// Finds the installation of an exported checkpoint, which is untrusted. Any user may read that of
-/// any node. `is_here` tells that this node has saved the job.
+/// Finds the software of an exported checkpoint, which is untrusted. Any user may read the
+/// installation of any node. Of the places that the file lacks, the job gets the originals if they
+/// are here. `is_here` tells that this node has saved the job.
 pub(crate) fn import(
     it: &Arc<JobFiles>,
     named: Software,
@@ -223,9 +233,20 @@ pub(crate) fn import(
     let is_wanted = |it: &Installation| {
         it.tree.user().is_none() && user.sandbox.is_none() && !(is_here && it.source == Source::Own)
     };
-    let software = Software { installation: named.installation.filter(is_wanted), places: vec![] };
+    let is_valid = |place: &Place| {
+        place.path.as_bytes().strip_prefix(b"/").is_some_and(is_plain)
+            && !is_reserved(place.path())
+            && !is_provided(place.path())
+            && user.sandbox.is_none()
+    };
+    let original = |place: Place| Place::new(place.path(), &place.node, place.need);
+    let places = named.places.into_iter().take(PLACES_MAX).filter(is_valid).map(original).collect();
+    let mut software = Software { installation: named.installation.filter(is_wanted), places };
     fetch(it, (&software, user), &[], progress);
-    locate(it, &software, user).unwrap_or(Located { is_upgraded: true, ..Located::default() })
+    locate(it, &software, user).unwrap_or_else(|_| {
+        software.installation = None;
+        Located { is_upgraded: true, ..locate(it, &software, user).unwrap_or_default() }
+    })
 }
 
 /// Whether this node has the original of a place, in the version that the job has.

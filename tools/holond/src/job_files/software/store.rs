@@ -146,10 +146,7 @@ impl<'a> Draft<'a> {
         fs::write(self.path.join(LISTING), listing)?;
         nix::unistd::syncfs(&parent).context("cannot sync it")?;
         fs::rename(&self.path, directory(self.it).join(self.id.as_str()))?;
-        // The same job may be waiting for trees that were complete long before this one.
-        let mut needed = self.it.software.store.needed.lock();
-        needed.values_mut().for_each(|time| *time = Instant::now());
-        drop(needed);
+        find(self.it, self.id);
         Ok(parent.sync_all()?)
     }
 }
@@ -170,16 +167,28 @@ fn remove(path: &Path) {
 }
 
 /// The trees that the jobs on this node have mounted, and those of the checkpoints that it holds.
-fn in_use(it: &JobFiles) -> Result<HashSet<TreeId>> {
+fn in_use(it: &JobFiles, stored: &[(PathBuf, Option<TreeId>)]) -> Result<HashSet<TreeId>> {
     let mut all = HashSet::new();
+    let own = it.node.own();
     for job in it.jobs.inits.jobs() {
-        let Some(init) = it.jobs.inits.get(job) else { continue };
+        // The root of a guest is on its home.
+        let Some(init) = it.jobs.inits.get(job).filter(|it| it.home == own) else { continue };
         all.extend(Software::of_init(init.pid)?.trees().cloned());
     }
-    let (state, own) = (it.cluster.state(), it.node.own());
+    let state = it.cluster.state();
     for job in state.jobs.all().filter(|it| !it.state().is_over() || it.awaits_restore()) {
-        let last = job.checkpoints.last.iter().filter(|it| it.holders.contains(&own));
-        all.extend(last.flat_map(|it| it.trees.iter().flatten()).map(|it| it.id.clone()));
+        let last = job.checkpoints.last.as_ref().filter(|it| it.holders.contains(&own));
+        match last.filter(|it| !it.is_untrusted).map(|it| &it.trees) {
+            Some(Some(trees)) => all.extend(trees.iter().map(|it| it.id.clone())),
+            // A node of release 0.3.0 drops the list when it changes the record.
+            Some(None) => {
+                let may_be_its = |id: &&TreeId| id.user().is_none_or(|it| it == job.account.uid);
+                all.extend(
+                    stored.iter().filter_map(|it| it.1.as_ref()).filter(may_be_its).cloned(),
+                );
+            }
+            None => {}
+        }
     }
     Ok(all)
 }
@@ -195,7 +204,7 @@ pub(super) fn sweep(it: &JobFiles, grace: Duration) {
     let (usage, all) = (&it.software.store, entries(it));
     usage.loaded.lock().retain(|_, (_, used)| used.elapsed() < grace);
     let Some(_alone) = usage.building.try_write().filter(|_| !all.is_empty()) else { return };
-    let Ok(used) = in_use(it) else { return };
+    let Ok(used) = in_use(it, &all) else { return };
     for (path, id) in all {
         let Some(id) = id else {
             remove(&path);

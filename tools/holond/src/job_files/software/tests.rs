@@ -195,6 +195,18 @@ fn a_new_version_of_an_environment_shares_its_unchanged_files() -> Result<()> {
 }
 
 #[test]
+fn files_with_other_paths_are_not_equal_by_their_times() {
+    holon_simkit::needs_root!();
+    let pair = Pair::new();
+    pair.write("a.cfg", "lr=0.1");
+    let tree = pair.nodes[0].software.catalog.place(&root(), &pair.path("a.cfg")).expect("listed");
+    let (listing, entry) = (&tree.listing, &tree.listing.entries[0]);
+    let twin = super::listing::Listing::new(Some(0), &pair.path("b.cfg"), 0, vec![entry.clone()]);
+    assert!(listing.proves_equal(entry, listing, entry));
+    assert!(!listing.proves_equal(entry, &twin, entry));
+}
+
+#[test]
 fn a_file_that_changes_during_the_copy_leaves_nothing_behind() {
     holon_simkit::needs_root!();
     let pair = Pair::new();
@@ -251,17 +263,19 @@ fn a_copy_stays_while_a_checkpoint_needs_it() {
     let software = pair.place(&root(), "env");
     assert!(pair.send(&software).is_ok());
     fs::create_dir(pair.path("1/state/software/0-ab.part")).expect("created");
-    let held_by = |holders: Vec<u32>, trees: Vec<Wanted>, grace| {
+    let held_by = |holders: Vec<u32>, trees: Option<Vec<Wanted>>, grace| {
         let mut job = record(7, 0);
-        job.checkpoints.last = Some(Stored { holders, trees: Some(trees), ..Stored::default() });
+        job.checkpoints.last = Some(Stored { holders, trees, ..Stored::default() });
         pair.nodes[1].cluster.state().jobs = Default::default();
         pair.nodes[1].cluster.state().jobs.merge(job);
         store::sweep(&pair.nodes[1], grace);
         pair.stored()
     };
-    assert_eq!(held_by(vec![0, 1], needs::wanted(&software), Duration::ZERO), 1);
-    assert_eq!(held_by(vec![0], needs::wanted(&software), store::GRACE_TIME), 1);
-    assert_eq!(held_by(vec![0], needs::wanted(&software), Duration::ZERO), 0);
+    let trees = || Some(needs::wanted(&software));
+    assert_eq!(held_by(vec![0, 1], trees(), Duration::ZERO), 1);
+    assert_eq!(held_by(vec![0, 1], None, Duration::ZERO), 1, "an older node has dropped the list");
+    assert_eq!(held_by(vec![0], trees(), store::GRACE_TIME), 1);
+    assert_eq!(held_by(vec![0], trees(), Duration::ZERO), 0);
 }
 
 #[test]
@@ -272,7 +286,8 @@ fn an_exported_checkpoint_can_name_only_an_installation() {
     pair.write("env/a", "");
     let places = pair.place(&root(), "env").places;
     let import = |named| needs::import(&pair.nodes[1], named, (&root(), false), &drop);
-    let found = import(Software { places: places.clone(), ..pair.installation() });
+    let system = Place::new(Path::new("/etc/ssh"), "node2", Need::Certain);
+    let found = import(Software { places: vec![system], ..pair.installation() });
     assert!(!found.is_upgraded && found.software.places.is_empty());
     assert!(found.software.stored(Path::new("/usr/bin/jq")).is_some_and(|it| it.exists()));
     let naming = |tree| {

@@ -40,6 +40,8 @@ struct ObtainTree {
     id: TreeId,
     /// Whether it only checks that it could.
     is_dry_run: bool,
+    /// The job's other trees, which must not be removed however long this one takes.
+    others: Vec<TreeId>,
 }
 request!(ObtainTree => Status);
 
@@ -128,8 +130,9 @@ pub(crate) fn send(
     progress: Progress<'_>,
 ) -> Result<Result<(), Blocked>, Unsupported> {
     let name = cluster.node.config.name(to);
+    let all = Vec::from_iter(trees.iter().map(|it| it.id.clone()));
     for Wanted { id, is_optional } in trees {
-        let request = ObtainTree { id: id.clone(), is_dry_run };
+        let request = ObtainTree { id: id.clone(), is_dry_run, others: all.clone() };
         let result = loop {
             match cluster.call(to, &request, STEP_TIME) {
                 Ok(Status::Running(step)) => {
@@ -425,7 +428,8 @@ fn send_files(it: &JobFiles, request: &SendTreeFiles, to: u32) -> Result<Vec<usi
 /// Registers the request handlers of this module.
 pub(crate) fn register(handle: &Arc<JobFiles>) {
     let handlers = &handle.cluster.handlers;
-    handlers.add(handle, |it, ObtainTree { id, is_dry_run }, envelope| {
+    handlers.add(handle, |it, ObtainTree { id, is_dry_run, others }, envelope| {
+        others.iter().for_each(|other| drop(store::find(it, other)));
         Ok(poll(it, &id, envelope.from, is_dry_run))
     });
     handlers.add(handle, |it, request: SendTreeListing, envelope| {

@@ -79,6 +79,23 @@ fn fill(directory: &File, listed: &Directory, trap: Trap<'_>) -> Result<()> {
     }
 }
 
+/// Creates the stub on which a place is mounted in a copy, and the way to it. The job's root is
+/// built before the copy is filled.
+pub(crate) fn create_mount_point(copy: &Path, path: &Path, is_directory: bool) -> Result<()> {
+    let (top, mut way) = (File::open(copy)?, Vec::from_iter(path.ancestors()));
+    way.reverse();
+    for step in way {
+        let Some((parent, name)) = step.parent().zip(step.file_name()) else { continue };
+        let parent = open_below(&top, parent)?;
+        let made = match step == path {
+            true => stub::create(&parent, name, is_directory),
+            false => mkdirat(&parent, name, Mode::S_IRWXU).map_err(io::Error::from),
+        };
+        made.or_else(|it| if it.kind() == ErrorKind::AlreadyExists { Ok(()) } else { Err(it) })?;
+    }
+    Ok(())
+}
+
 /// Traps the stubs in the private copy of a directory, which the job sees at `place`. Those that
 /// are `covered` are mount points.
 pub(super) fn trap_in_copy(

@@ -11,6 +11,7 @@ mod search;
 mod tests;
 mod transfer;
 
+pub(crate) use create::create_mount_point;
 pub(crate) use identities::{shown, Renumbered};
 pub(crate) use search::searched;
 pub(crate) use transfer::{

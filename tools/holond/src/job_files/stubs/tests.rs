@@ -94,7 +94,7 @@ fn the_stubs_of_a_copy_and_their_directories_are_trapped() -> Result<()> {
     let copy = tempfile::tempdir()?;
     fs::create_dir_all(copy.path().join("a/whole"))?;
     stub::create(&File::open(copy.path().join("a"))?, "left".as_ref(), true)?;
-    stub::create(&File::open(copy.path().join("a"))?, "env".as_ref(), true)?;
+    (0..2).try_for_each(|_| create::create_mount_point(copy.path(), Path::new("a/env"), true))?;
     assert_traps(
         |trap| create::trap_in_copy(copy.path(), Path::new("/w"), &[Path::new("/w/a/env")], trap),
         &[("/w/a/left", TRAP_STUB), ("/w/a", TRAP_ABOVE_STUB)],

@@ -13,13 +13,15 @@ use crate::job::init_handle::InitHandle;
 use crate::job_files::arriving;
 use crate::job_files::blocked::{refusal, Blocked, Cause};
 use crate::job_files::candidate::{link_to, Candidate};
+use crate::job_files::copy::stub;
 use crate::job_files::JobFiles;
 use crate::rpc::request;
-use anyhow::{Context, Result};
+use anyhow::{ensure, Context, Result};
 use holon_checkpoint_file::{Reader, Writer};
 use serde::{Deserialize, Serialize};
 use std::ffi::OsString;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -165,6 +167,14 @@ impl Continuity {
             Ok(identities::aliases(&root, &self.files, unnamed))
         })?;
         device.set_aliases(job, &aliases).context("cannot set the job's inode numbers")?;
+        let software = Software::of_init(init.pid)?;
+        let covered = Vec::from_iter(software.present().map(|it| it.path()));
+        // A mount is lost if the copy has had to replace its mount point.
+        for path in &covered {
+            let is_mounted = |it: File| it.metadata().is_ok_and(|it| !stub::is_stub(it.uid()));
+            let found = super::open_below(&root, path).is_ok_and(is_mounted);
+            ensure!(found, "{} has been replaced meanwhile", path.display());
+        }
         if !self.absent.is_empty() && self.surroundings.is_empty() {
             let created = absent::create(device, &record, &root, &self.absent);
             created.context("cannot create the job's stubs")?;
@@ -182,8 +192,6 @@ impl Continuity {
             below(&link_to(&root), STUB_LISTING),
             serde_json::to_vec(&self.surroundings)?,
         )?;
-        let software = Software::of_init(init.pid)?;
-        let covered = Vec::from_iter(software.present().map(|it| it.path()));
         for (index, carried) in record.carried.iter().enumerate() {
             let copy = Place::of(&it.node, &record, index).copy();
             if carried.is_partial && copy.try_exists()? {
