@@ -195,18 +195,22 @@ fn create(
     };
     let watch = |()| if account.is_tenant { shortage::watch(job, init.pid) } else { Ok(()) };
     let registered = register(jobs, &init, record, restored.is_some());
-    // A service has declared its files, and a sandbox must not learn of any others.
-    let needs_stubs = matches!(&config.view, View::Portable(it) if it.arrival.is_none())
-        && !record.is_service()
-        && account.sandbox.is_none();
-    let create_stubs = jobs.create_stubs.get().filter(|_| needs_stubs);
-    let registered = registered.and_then(|()| create_stubs.map_or(Ok(()), |it| it(record, &init)));
+    let registered = registered.and_then(|()| create_stubs(jobs, record, &config.view, &init));
     if let Err(error) = registered.and_then(copy_aliases).and_then(connect).and_then(watch) {
         end::clear_away(&[instance], QUERY_TIME);
         return Err(error);
     }
     jobs.writes.begin(record, instance, init.pid, &scope(&config.view));
     Ok(init)
+}
+
+/// Completes the root of a portable job whose command starts here. A service has declared its
+/// files, and a sandbox must not learn of any others.
+fn create_stubs(jobs: &Jobs, record: &JobRecord, view: &View, init: &InitHandle) -> Result<()> {
+    let needs_stubs = matches!(view, View::Portable(it) if it.arrival.is_none())
+        && !record.is_service()
+        && record.account.sandbox.is_none();
+    jobs.create_stubs.get().filter(|_| needs_stubs).map_or(Ok(()), |create| create(record, init))
 }
 
 /// The route to a job's address is bound to its unit, and a tenant's slice must end with its jobs.

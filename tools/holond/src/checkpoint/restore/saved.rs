@@ -47,7 +47,7 @@ impl<'a> Saved<'a> {
         Self::read_with(digests, reader, account, kind, &|job| Processes::read(reader, job))
     }
 
-    /// Reads an exported file, and fetches the installation of its job if another node has saved it.
+    /// Reads an exported file, and fetches its installation if another node has saved it.
     pub(super) fn read_exported(
         it: &Checkpoints,
         reader: &'a Reader,

@@ -115,6 +115,11 @@ impl Catalog {
         self.current(None, self.root()).context("cannot list the system's software")
     }
 
+    /// Whether [`Self::installation`] has been called recently.
+    pub(super) fn knows_installation(&self) -> bool {
+        self.slots.lock().contains_key(&key(None, self.root()))
+    }
+
     /// The present version of a place, as its user sees it.
     pub(super) fn place(&self, user: &Account, path: &Path) -> Result<Arc<Tree>> {
         self.current(Some(user), path)

@@ -13,10 +13,10 @@ use crate::init::portable::is_provided;
 use crate::init::software::{Installation, Need, Place, Software, Source};
 use crate::job::absent;
 use crate::job::environments::{program_of, PLACES_MAX};
-use crate::job_files::blocked::{Blocked, Cause};
+use crate::job_files::blocked::{refusal, Blocked, Cause};
 use crate::job_files::candidate::Candidate;
 use crate::job_files::{packages, JobFiles, Progress};
-use crate::rpc::request;
+use crate::rpc::{request, ACTION_TIME};
 use anyhow::{bail, Context, Result};
 use holon_filetree::names::is_plain;
 use serde::{Deserialize, Serialize};
@@ -141,6 +141,10 @@ pub(crate) fn describe_installation(it: &JobFiles, job: &mut Candidate) -> Resul
     if is_stored || job.record.is_service() || job.record.account.sandbox.is_some() {
         return Ok(());
     }
+    if !it.software.catalog.knows_installation() && !job.is_exported {
+        // One of the others is about to need its own listing, and can make that meanwhile.
+        drop(it.cluster.start_calls(&it.cluster.all_up(), &ListInstallation {}, ACTION_TIME));
+    }
     let own = it.software.catalog.installation().map_err(|it| Blocked::new(Cause::Job, it))?;
     let (tree, release) = (own.listing.id.clone(), own.listing.release);
     *installation = Some(Installation { tree, release, source: Source::Own });
@@ -264,9 +268,17 @@ struct HasOriginal {
 }
 request!(HasOriginal => bool);
 
-/// Registers the request handler of this module.
+/// Has the receiver list its installation.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ListInstallation {}
+request!(ListInstallation => ());
+
+/// Registers the request handlers of this module.
 pub(crate) fn register(handle: &Arc<JobFiles>) {
     let handlers = &handle.cluster.handlers;
+    handlers.add(handle, |it, ListInstallation {}, _| {
+        it.software.catalog.installation().map(drop).map_err(refusal)
+    });
     handlers.add(handle, |it, HasOriginal { user, place }, _| Ok(is_unchanged(it, &user, &place)));
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The receiver does the work, in a task that all jobs with the same tree share and that outlasts
 //! the move which has asked for it. It asks a supplier for the listing, for hashes and for content.
-//! A reply cannot have a blob, so the supplier sends data in a request of its own before it replies.
+//! A reply cannot have a blob, so the supplier first sends the data in a request of its own.
 
 use super::build::{hash_of, Changed, Plan, Range, Supplier, BATCH_FILES, BATCH_LEN};
 use super::catalog::Tree;
@@ -212,8 +212,8 @@ fn start(it: &Arc<JobFiles>, id: &TreeId, from: u32, is_dry_run: bool) -> Arc<Ta
         };
         *running.status.lock() = Status::Done(result.map_err(|it| Blocked::new(cause(&it), it)));
         running.ended.notify_all();
-        // The result waits for a caller that is between two polls. If that has given up, a later one
-        // must not get a result that is out of date.
+        // The result waits for a caller that is between two polls. If that has given up, a later
+        // one must not get a result that is out of date.
         std::thread::sleep(it.node.time(POLL_TIME));
         it.software.transfers.tasks.lock().retain(|_, known| !Arc::ptr_eq(known, &running));
     });
