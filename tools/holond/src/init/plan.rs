@@ -58,8 +58,8 @@ pub(super) enum Step<'a> {
     /// Creates the mount point of a place, which is a directory.
     PlacePoint,
     Place(&'a Place, &'a Account),
-    /// Mounts the system directories of this stored tree.
-    Installation(&'a Path),
+    /// Takes a system directory from this stored tree.
+    Installed(&'a Path),
     Describe(&'a Software),
     /// Writes the `/etc` of a sandbox.
     SandboxEtc(&'a Account),
@@ -146,7 +146,7 @@ impl Step<'_> {
             Self::Carried(carried) => carried.mount(root)?,
             Self::PlacePoint => drop(mount_point(root, path, true)?),
             Self::Place(place, user) => place.mount(root, user)?,
-            Self::Installation(tree) => software::mount_installation(root, tree)?,
+            Self::Installed(tree) => software::mount_installed(root, tree, path)?,
             Self::Describe(software) => fs::write(at, serde_json::to_vec(software)?)?,
             Self::SandboxEtc(account) => sandbox::fill_etc(path, at, account)?,
             Self::If(condition, steps) if condition.holds(path, at) => {

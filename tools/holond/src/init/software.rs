@@ -6,7 +6,7 @@ use super::portable::{below, SYSTEM};
 use crate::host::restrictions::Restrictions;
 use crate::host::users::Account;
 use crate::host::{rights, sys};
-use anyhow::{ensure, Context, Result};
+use anyhow::{ensure, Result};
 use holon_api::arg::Arg;
 use nix::mount::{mount, MsFlags};
 use serde::{Deserialize, Serialize};
@@ -199,23 +199,22 @@ fn restrict(point: &Path, further: MsFlags) -> Result<()> {
     Ok(mount(NONE, point, NONE, flags | further | MsFlags::MS_REMOUNT | MsFlags::MS_BIND, NONE)?)
 }
 
-/// Gives the root of a job the system directories of a stored installation.
-pub(super) fn mount_installation(root: &Path, tree: &Path) -> Result<()> {
-    for path in SYSTEM {
-        let (stored, at) = (below(tree, path), below(root, path));
-        if let Ok(target) = fs::read_link(&stored) {
-            std::os::unix::fs::symlink(target, at)?;
-        } else if stored.is_dir() {
-            fs::create_dir(&at)?;
-            mount(Some(&stored), &at, NONE, MsFlags::MS_BIND, NONE).context(path)?;
-            restrict(&at, MsFlags::empty()).context(path)?;
-        }
+/// Gives the root of a job a system directory or link of a stored installation, if that has it.
+pub(super) fn mount_installed(root: &Path, tree: &Path, path: &Path) -> Result<()> {
+    let (stored, at) = (below(tree, path), below(root, path));
+    if let Ok(target) = fs::read_link(&stored) {
+        return Ok(std::os::unix::fs::symlink(target, at)?);
+    }
+    if stored.is_dir() {
+        fs::create_dir(&at)?;
+        mount(Some(&stored), &at, NONE, MsFlags::MS_BIND, NONE)?;
+        restrict(&at, MsFlags::empty())?;
     }
     let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|it| it.is_dir());
-    for path in OF_THE_KERNEL.map(Path::new) {
-        let at = below(root, path);
-        if is_directory(path) && is_directory(&at) {
-            mount(Some(path), &at, NONE, MsFlags::MS_BIND, NONE)?;
+    for inner in OF_THE_KERNEL.map(Path::new).into_iter().filter(|it| it.starts_with(path)) {
+        let at = below(root, inner);
+        if is_directory(inner) && is_directory(&at) {
+            mount(Some(inner), &at, NONE, MsFlags::MS_BIND, NONE)?;
             sys::make_read_only(&at, false)?;
         }
     }

@@ -172,17 +172,25 @@ impl<'a> Plan<'a> {
         self.at("/proc", [new("proc", INERT, "")]);
         if !is_sandboxed {
             self.at("/sys", [bind_all("/sys")]);
-            self.devices();
-            match job.software.installation.as_ref().map(|it| &it.source) {
-                Some(Source::Stored(tree)) => self.at("/", [Installation(tree)]),
-                _ => SYSTEM.iter().for_each(|path| self.share(path)),
-            }
-            return SERVICES.iter().for_each(|path| self.share(path));
         }
         self.devices();
-        for path in SHOWN {
-            let steps = vec![Directories, bind(path), ReadOnly, NoSuidRecursive];
-            self.at(path, [NodeLink, If(NodeHasDirectory, steps)]);
+        let tree = match job.software.installation.as_ref().map(|it| &it.source) {
+            Some(Source::Stored(tree)) => Some(tree),
+            _ => None,
+        };
+        let unsandboxed = [&SYSTEM[..], &SERVICES].concat();
+        for path in if is_sandboxed { &SHOWN[..] } else { &unsandboxed } {
+            match tree.filter(|_| SYSTEM.contains(path)) {
+                Some(tree) => self.at(path, [Installed(tree)]),
+                None if is_sandboxed => {
+                    let steps = vec![Directories, bind(path), ReadOnly, NoSuidRecursive];
+                    self.at(path, [NodeLink, If(NodeHasDirectory, steps)]);
+                }
+                None => self.share(path),
+            }
+        }
+        if !is_sandboxed {
+            return;
         }
         for path in HIDDEN {
             let empty = new("tmpfs", MsFlags::MS_RDONLY | MsFlags::MS_NODEV, "mode=755");

@@ -133,12 +133,13 @@ fn list(it: &JobFiles, user: &Account, place: &Place, budget: Budget) -> Result<
     Ok(tree)
 }
 
-/// Notes the installation that a job keeps. A service uses that of each node, and so gets its
-/// updates. A lender compares its packages instead.
+/// Notes the installation that a job keeps, unless it passes between clusters. A lender compares
+/// its packages instead.
 pub(crate) fn describe_installation(it: &JobFiles, job: &mut Candidate) -> Result<(), Blocked> {
     let installation = &mut job.software.installation;
     let is_stored = installation.as_ref().is_some_and(|it| it.source != Source::Own);
-    if is_stored || job.record.is_service() || job.record.account.sandbox.is_some() {
+    let account = &job.record.account;
+    if is_stored || account.is_tenant || account.sandbox.is_some() && job.is_exported {
         return Ok(());
     }
     if !it.software.catalog.knows_installation() && !job.is_exported {

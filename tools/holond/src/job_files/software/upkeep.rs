@@ -21,7 +21,7 @@ pub(crate) fn tick(it: &Arc<JobFiles>) {
     let may_leave = |job: &JobRecord| {
         // A job in the foreground stays, but what a login or a command leaves behind does not.
         let is_attended = job.state() == JobState::Running && !job.has_log && !job.is_login;
-        let runs = !job.state().is_over() && !is_attended && !job.is_service();
+        let runs = !job.state().is_over() && !is_attended && !job.account.is_tenant;
         runs && age(&job.started) > it.node.time(LONG_TIME)
     };
     let is_wanted = it.node.device.is_some() && it.cluster.state().jobs.all().any(may_leave);
