@@ -6,8 +6,8 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 use crate::number::iow;
 
 /// Traps a job's uses of a directory entry. The job's processes then stay on this node. Fails with
-/// `EOPNOTSUPP` if the file system revalidates its entries, as network file systems do. Several jobs
-/// can have a [`TRAP_STUB`] or a [`TRAP_ABOVE_STUB`] on one entry.
+/// `EOPNOTSUPP` if the file system revalidates its entries, as network file systems do. Several
+/// jobs can have a [`TRAP_STUB`] or a [`TRAP_ABOVE_STUB`] on one entry.
 pub const TRAP_ADD: u32 = iow::<TrapAdd>(0x90);
 
 /// `TRAP_ADD`.

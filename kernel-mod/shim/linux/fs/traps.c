@@ -33,7 +33,7 @@ struct kpi_traps {
 struct dentry_trap {
 	struct dentry_operations ops;
 	const struct dentry_operations *original;
-	/* Of struct trap_user. Changes under the dentry's lock, and never grows once it is empty. */
+	/* Of struct trap_user. Changes under the dentry's lock, and stays empty once it is. */
 	struct list_head users;
 	struct path path;
 	enum kpi_trap_kind kind;
