@@ -20,6 +20,8 @@ timeout = 120
 
 [nss]
 timeout = 120
+# It must not close a job's connection before that is saved.
+client_idle_timeout = 3600
 END
     systemd-run --quiet --collect --unit testbed-sssd --service-type notify \
         --property NotifyAccess=all --property TimeoutStartSec=5min sssd -i --logger=stderr

@@ -1,5 +1,5 @@
 //! Unix sockets of a job whose home moves, other than the plain pairs of [`super::socket`]. A
-//! socket is created anew if its peer is in the job, has been closed, or is the journal.
+//! socket is created anew if its peer is in the job, has been closed, or is the journal or SSSD.
 
 use alloc::vec::Vec;
 
@@ -27,6 +27,10 @@ type Result<T> = core::result::Result<T, Refusal>;
 /// The datagram sockets of services that every node has, and that keep no state for a sender.
 const LOGS: [&[u8]; 3] =
     [b"/dev/log", b"/run/systemd/journal/dev-log", b"/run/systemd/journal/socket"];
+
+/// The socket of SSSD for users and groups. Its library keeps the connection after a lookup, and
+/// connects again if that has been closed, even during a request.
+const USER_DATABASE: &[u8] = b"/var/lib/sss/pipes/nss\0";
 
 pub(super) static KIND: ObjectKind = ObjectKind {
     matches: |file, _| Task::current().is_ok_and(|viewer| file.unix_info(&viewer).is_some()),
@@ -80,6 +84,7 @@ fn link(holder: Holder<'_>, file: &FileRef, info: &Info) -> Result<Link> {
         _ if info.is_peer_closed => Link::Closed(Bytes::from(name)),
         // The listener has yet to accept the connection.
         None if info.end.peer == 0 => return Err(Refusal::Blocked(Fact::HomeSocketBusy)),
+        None if !is_datagram && name.starts_with(USER_DATABASE) => Link::Closed(Bytes::from(name)),
         None => {
             let log = LOGS.iter().find(|it| is_datagram && name.strip_suffix(b"\0") == Some(it));
             let log = log.ok_or(Refusal::Blocked(Fact::HomeSocketPeer))?;

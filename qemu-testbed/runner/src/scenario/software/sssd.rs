@@ -29,14 +29,17 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
         nodes.sh(node, &format!("sh {SCRIPT} start")).map(drop)
     })?;
 
-    let sleeper = save_and_restore(cluster, start(cluster, "-d", SLEEPER)?)?;
+    let sleeper = save_and_restore(cluster, start(cluster, SLEEPER)?)?;
     cluster.find(1, sleeper, "perl -e")?;
     cluster.sh(1, &format!("clusterctl job kill {sleeper}"))?;
     cluster.ended(1, sleeper, SOON)?;
-    let asker = save_and_restore(cluster, start(cluster, "-d", ASKER)?)?;
+    let asker = save_and_restore(cluster, start(cluster, ASKER)?)?;
     knows_its_user(cluster, asker)?;
 
-    let job = start(cluster, "--checkpoint-every 5m", ASKER)?;
+    // A portable job lacks the cache, and stays connected to SSSD after its lookup.
+    let run = format!("clusterctl run --checkpoint-every 5m -- {ASKER}");
+    let job = as_carol(cluster, &run)?.parse()?;
+    looks_up(cluster, "ls -l fd | grep socket:")?;
     protect(cluster, job)?;
     cluster.kill(1)?;
     is_restored(cluster, job)?;
@@ -51,11 +54,16 @@ fn as_carol(cluster: &Cluster, line: &str) -> Result<String> {
 }
 
 /// Starts a job, and waits until it has mapped the cache.
-fn start(cluster: &Cluster, options: &str, command: &str) -> Result<u32> {
-    let job = as_carol(cluster, &format!("clusterctl run {options} -- {command}"))?.parse()?;
-    eventually("the job to map SSSD's cache", SOON, || {
-        let maps = "grep /var/lib/sss/mc/passwd /proc/$(pgrep -nxu carol perl)/maps";
-        Ok(cluster.capture(1, maps)?.status.success().then_some(job))
+fn start(cluster: &Cluster, command: &str) -> Result<u32> {
+    let job = as_carol(cluster, &format!("clusterctl run -d -- {command}"))?.parse()?;
+    looks_up(cluster, "grep /var/lib/sss/mc/passwd maps").map(|()| job)
+}
+
+/// Waits until a command succeeds in the `/proc` directory of the latest job.
+fn looks_up(cluster: &Cluster, sign: &str) -> Result<()> {
+    let line = format!("cd /proc/$(pgrep -nxu carol perl) && {sign}");
+    eventually("the job to look up its user", SOON, || {
+        Ok(cluster.capture(1, &line)?.status.success().then_some(()))
     })
 }
 
@@ -74,5 +82,7 @@ fn knows_its_user(cluster: &Cluster, job: u32) -> Result<()> {
     );
     let log = cluster.sh(OBSERVER, &end).with_context(|| describe(cluster, job))?;
     ensure!(log == "carol carol carol", "job {job} has printed {log:?}");
+    let missed = cluster.json(OBSERVER, &format!("job show {job}"))?["unavailable"].to_string();
+    ensure!(!missed.contains("/var/lib/sss"), "job {job} has missed {missed}");
     Ok(())
 }

@@ -104,11 +104,15 @@ fn is_of_logins(path: &Path) -> bool {
     is_bus || ["/run/utmp", "/var/log/wtmp"].iter().any(|it| path == Path::new(it))
 }
 
+/// The cache of SSSD, without which its library gets the same answers through a socket. With a
+/// stub, each lookup of a user would wait, or be reported as a missing file.
+const USER_CACHE: &str = "/var/lib/sss/mc";
+
 fn entries(path: &Path) -> Option<Vec<(Arg, Entry)>> {
     let mut all: Vec<(Arg, Entry)> = Vec::new();
     for found in fs::read_dir(path).ok()?.take(NAMES_MAX + 1) {
         let found = found.ok()?;
-        if is_of_logins(&found.path()) {
+        if is_of_logins(&found.path()) || found.path() == Path::new(USER_CACHE) {
             continue;
         }
         let kind = found.file_type().ok()?;
