@@ -1,11 +1,17 @@
 #!/bin/sh
-# install.sh venv|user: gives the user the module `six` and the program `report`, in the places
-# where pip would install them. An emulated guest would need a minute to run pip.
+# install.sh venv|inside|user: gives the user the module `six` and the program `report`, in the
+# places where pip would install them. An emulated guest would need a minute to run pip.
 set -eu
 case $1 in
 venv)
     prefix=$HOME/venv python=$HOME/venv/bin/python3
     python3 -m venv --without-pip "$prefix"
+    ;;
+inside)
+    prefix=$PWD/.venv python=$PWD/.venv/bin/python3
+    python3 -m venv --without-pip "$prefix"
+    # A drain takes a smaller environment as files.
+    fallocate -l 65M "$prefix/lib/large"
     ;;
 user)
     prefix=$HOME/.local python=/usr/bin/python3

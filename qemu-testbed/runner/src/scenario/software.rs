@@ -8,7 +8,7 @@ mod store;
 use anyhow::Result;
 
 use crate::support::cluster::{as_user, Cluster};
-use crate::support::environments::Environment::{Conda, UserSite, Virtual};
+use crate::support::environments::Environment::{Conda, Inside, UserSite, Virtual};
 use crate::support::environments::{
     self, build_conda, is_restored, protect, set_up, start_over, Job, Project, OBSERVER,
 };
@@ -32,7 +32,8 @@ const CHECKPOINTS: &str = "--checkpoint-every 5m";
 /// Starts a job with checkpoints from each kind of environment.
 fn start_all(cluster: &Cluster) -> Result<Vec<Job>> {
     let step = Step::start("install the environments, and run the plain commands");
-    let all = [("virtual", Virtual), ("of-conda", Conda), ("user-site", UserSite)];
+    let all =
+        [("virtual", Virtual), ("of-conda", Conda), ("user-site", UserSite), ("inside", Inside)];
     set_up(cluster, &all.map(|it| it.1))?;
     let projects = all.iter().map(|(name, kind)| Project::new(cluster, name, *kind, "six"));
     let projects = projects.collect::<Result<Vec<_>>>()?;
@@ -49,7 +50,7 @@ fn finish_all(cluster: &mut Cluster, jobs: &[Job]) -> Result<()> {
 }
 
 /// Only the home has a group of the user, and an NFS mount that no job uses. After the takeover,
-/// one job moves on to the last node.
+/// two jobs move on to the last node.
 fn power_cut(cluster: &mut Cluster) -> Result<()> {
     with_nfs(cluster, OBSERVER, |cluster| {
         (2..=3).try_for_each(|node| cluster.sh(node, &format!("umount {SHARED}")).map(drop))?;
@@ -63,16 +64,20 @@ fn power_cut(cluster: &mut Cluster) -> Result<()> {
         let homes = jobs.iter().map(|job| is_restored(cluster, job.number));
         let homes = homes.collect::<Result<Vec<_>>>()?;
         step.done();
-        let other = if homes[0] == "node2" { "node3" } else { "node2" };
-        cluster.sh(2, &as_user(&format!("clusterctl job move {} --to {other}", jobs[0].number)))?;
+        for (job, home) in jobs.iter().zip(homes).step_by(3) {
+            let other = if home == "node2" { "node3" } else { "node2" };
+            cluster.sh(2, &as_user(&format!("clusterctl job move {} --to {other}", job.number)))?;
+        }
         finish_all(cluster, &jobs)
     })
 }
 
-/// An ordinary job from the conda environment leaves too. It cannot return for a missing file.
+/// Ordinary jobs from large environments leave too. They cannot return for a missing file.
 fn drain(cluster: &mut Cluster) -> Result<()> {
     let mut jobs = start_all(cluster)?;
-    jobs.push(Project::new(cluster, "ordinary", Conda, "six")?.start(cluster, "-d")?);
+    for (name, kind) in [("ordinary", Conda), ("ordinary-inside", Inside)] {
+        jobs.push(Project::new(cluster, name, kind, "six")?.start(cluster, "-d")?);
+    }
     let step = Step::start("drain node1");
     environments::drain(cluster)?;
     step.done();

@@ -16,6 +16,8 @@ pub(crate) const OBSERVER: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Environment {
     Virtual,
+    /// A large virtual environment in the working directory.
+    Inside,
     Conda,
     /// What `pip install --user` leaves.
     UserSite,
@@ -31,7 +33,7 @@ impl Environment {
                 cluster.push(1, &conda::ensure()?, &format!("{SCRIPTS}/conda.deb"))?;
                 format!("dpkg-deb -x {SCRIPTS}/conda.deb {}", conda::PREFIX)
             }
-            Self::System => return Ok(()),
+            Self::Inside | Self::System => return Ok(()),
         };
         cluster.sh(1, &as_user(&line)).map(drop)
     }
@@ -41,6 +43,7 @@ impl Environment {
         const CONDA: &str = "export CONDA_PREFIX=~/conda CONDA_SHLVL=1 PATH=~/conda/bin:$PATH";
         match self {
             Self::Virtual => (". ~/venv/bin/activate", "report", "/home/user/venv/lib/"),
+            Self::Inside => (". .venv/bin/activate", "report", "/.venv/lib/"),
             Self::Conda => (CONDA, "zstd", "/home/user/conda/lib/"),
             Self::UserSite => (":", "report", "/home/user/.local/lib/"),
             Self::System => (":", "tar", "/usr/lib/"),
@@ -92,12 +95,17 @@ impl Project {
         modules: &str,
     ) -> Result<Self> {
         let (activate, program, library) = environment.parts();
-        let (enter, arguments) = (format!("{activate}; cd {name}"), format!("{program} {modules}"));
+        let (enter, arguments) =
+            (format!("cd {name} && {activate}"), format!("{program} {modules}"));
+        let install = match environment {
+            Environment::Inside => format!("env -C {name} sh {SCRIPTS}/install.sh inside"),
+            _ => ":".into(),
+        };
         let line = format!(
             "rm -rf {name} disk/{name} && mkdir {name} disk/{name} && \
              seq 10 >disk/{name}/a.txt && seq 11 100 >disk/{name}/b.txt && \
              ln -s ~/disk/{name} {name}/data && cp {SCRIPTS}/steps.py {name} && \
-             {enter} && python3 steps.py now {arguments} && sync"
+             {install} && {enter} && python3 steps.py now {arguments} && sync"
         );
         let expected = cluster.sh(1, &as_user(&line))?;
         println!("{name}: {expected}");

@@ -4,6 +4,7 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::environments::Environment::Virtual;
 use crate::support::environments::{describe, finish, set_up, start_over, OBSERVER};
 use crate::support::ledger::reaches;
 
@@ -29,7 +30,7 @@ const CASES: [(&str, &str, &str, &str); 5] = [
 ];
 
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
-    set_up(cluster, &[])?;
+    set_up(cluster, &[Virtual])?;
     cluster.sh(1, "mkdir -p /srv/reference && echo reference >/srv/reference/input")?;
     cluster.sh(1, &as_user(FILES))?;
     let mut jobs = vec![misses_a_file(cluster)?];
@@ -42,7 +43,31 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     }
     let result = cluster.sh(1, "cat /srv/disk/project/out")?;
     ensure!(result == "result", "the linked directory has got {result:?}");
+    for option in ["-d", "--checkpoint-every 5m"] {
+        jobs.push(is_restored_elsewhere(cluster, option)?);
+    }
     start_over(cluster, &jobs)
+}
+
+/// A checkpoint file has the job's environment, which node2 lacks.
+fn is_restored_elsewhere(cluster: &mut Cluster, option: &str) -> Result<u32> {
+    const FILE: &str = "/var/tmp/software.ckpt";
+    let run =
+        format!(". venv/bin/activate && cd plain && clusterctl run {option} -- {WAIT} report");
+    let job = cluster.sh(1, &as_user(&run))?.parse()?;
+    reaches(cluster, 1, job, 1)?;
+    cluster.sh(
+        1,
+        &as_user(&format!("rm -f {FILE}; clusterctl checkpoint {job} --to {FILE} --stop")),
+    )?;
+    let on_host = cluster.instance().config.dir.join("software.ckpt");
+    cluster.instance().ssh(1)?.pull(FILE, &on_host)?;
+    cluster.push(2, &on_host, FILE)?;
+    std::fs::remove_file(on_host)?;
+    cluster.sh(2, &format!("chown user: {FILE}"))?;
+    let restored = cluster.sh(2, &as_user(&format!("clusterctl restore {FILE} && rm {FILE}")))?;
+    let job = restored.parse()?;
+    finish(cluster, job, "ready\nreport 2.0+venv").map(|()| job)
 }
 
 fn start(cluster: &Cluster, directory: &str, options: &str, command: &str) -> Result<u32> {
