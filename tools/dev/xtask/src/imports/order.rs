@@ -49,7 +49,7 @@ const DAEMON: &[(&str, &str)] = &[
     ("lending/lender/", "serve hosted tenant"),
     ("lending/borrower/", "requests steps depart close state incoming"),
     ("home_move/", "handlers returns group source check pacing settle target requests handover"),
-    ("home_move/group/", "reunion procedure checks stop"),
+    ("home_move/group/", "reunion procedure checks hold stop"),
     ("home_move/handover/", "source target"),
     ("checkpoint/", "export replicas save restore sections"),
     (

@@ -2,9 +2,10 @@
 //! `docs/internals/drains.md` explains the rules.
 //!
 //! Each member moves by the usual protocol. All are stopped ([`stop`]) from the last pass over
-//! their files until they are on one node again, which [`reunion`] decides from their records.
+//! their files until they are on one node again, which [`hold`] decides from their records.
 
 mod checks;
+mod hold;
 mod procedure;
 pub(crate) mod reunion;
 mod stop;

@@ -1,7 +1,7 @@
 //! Coordinates the move of a group, on the node that it leaves.
 
 use super::checks::{self, of_member, returning_group, Checked};
-use super::{here, reunion, stop};
+use super::{here, hold, stop};
 use crate::cluster::record::JobRecord;
 use crate::cluster::table::store;
 use crate::home_move::requests::{LeaveHome, MoveHome};
@@ -56,7 +56,7 @@ fn moved(it: &HomeMoves, job: u32, to: u32) -> JobMoved {
 }
 
 /// Moves jobs to one copy of their files, or the members of a group to its other node. The result
-/// lacks those that have ended. After an error, [`reunion`] takes care of any that have left.
+/// lacks those that have ended. After an error, a reunion follows if some have left.
 pub(crate) fn leave_together(
     it: &HomeMoves,
     jobs: &[u32],
@@ -97,7 +97,7 @@ fn attempts(it: &HomeMoves, jobs: &[u32], how: &LeaveHome) -> Result<Vec<JobMove
             let party = Party { it, checked, turns: &turns, how, progress: Mutex::default() };
             let result = party.run_from(0);
             let settled = party.settle(began, &mut done);
-            reunion::conclude(it, &party.checked.group);
+            hold::conclude(it, &party.checked.group);
             settled.and(result)
         });
         let Err(stays) = result else { continue };
@@ -141,12 +141,12 @@ struct Progress {
 
 impl Party<'_> {
     /// Moves the members from this index on. Each prepares its new home, and then waits for those
-    /// after it. No job is therefore stopped before all are ready, and an error keeps the rest here.
+    /// after it. No job is therefore stopped before all are ready, and an error ends the attempt.
     fn run_from(&self, index: usize) -> Result<(), Blocked> {
         let Some(job) = self.checked.members.get(index) else { return self.copy_and_stop() };
         let (number, &LeaveHome { to, requester, goes_down, .. }) = (job.record.job, self.how);
         if job.record.is_held() {
-            reunion::unpin(self.it, number);
+            hold::unpin(self.it, number);
         }
         let inner = Mutex::new(Ok(()));
         let copy_shared = || {
