@@ -1,11 +1,15 @@
 //! Prints the results of commands to stdout, and progress to stderr. A long step is named when it
-//! starts and timed when it ends.
+//! starts, mentioned again while it lasts, and timed when it ends.
 
 use std::io::{self, ErrorKind, Write};
+use std::sync::mpsc::{channel, RecvTimeoutError, Sender};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+
+/// The longest silence during a step.
+const REMINDER_TIME: Duration = Duration::from_secs(30);
 
 /// Steps that have ended, and how long they took.
 static STEPS: Mutex<Vec<(String, Duration)>> = Mutex::new(Vec::new());
@@ -15,6 +19,18 @@ static STEPS: Mutex<Vec<(String, Duration)>> = Mutex::new(Vec::new());
 pub(crate) struct Step {
     what: String,
     started: Instant,
+    _reminders: Sender<()>,
+}
+
+/// Calls `remind` once in each period, until the result is dropped.
+fn repeat(period: Duration, remind: impl Fn() + Send + 'static) -> Sender<()> {
+    let (sender, dropped) = channel();
+    std::thread::spawn(move || {
+        while dropped.recv_timeout(period) == Err(RecvTimeoutError::Timeout) {
+            remind();
+        }
+    });
+    sender
 }
 
 impl Step {
@@ -22,7 +38,9 @@ impl Step {
     pub(crate) fn start(what: impl Into<String>) -> Self {
         let what = what.into();
         eprintln!("testbed: {what} …");
-        Self { what, started: Instant::now() }
+        let (name, started) = (what.clone(), Instant::now());
+        let remind = move || eprintln!("testbed: {name} … {} s", started.elapsed().as_secs());
+        Self { what, started, _reminders: repeat(REMINDER_TIME, remind) }
     }
 
     /// Reports its end.
@@ -59,6 +77,16 @@ fn write_line(mut out: impl Write, text: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reminders_repeat_until_their_step_is_dropped() {
+        let (sender, reminders) = channel();
+        let step = repeat(Duration::from_millis(1), move || drop(sender.send(String::new())));
+        assert_eq!(reminders.iter().take(2).count(), 2);
+        drop(step);
+        // This ends only when the thread has.
+        reminders.iter().for_each(drop);
+    }
 
     #[test]
     fn a_closed_pipe_is_no_error_but_a_full_disk_is() {
