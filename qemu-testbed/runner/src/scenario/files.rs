@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{ensure, Result};
 use holon_simkit::Rng;
 
-use crate::support::cluster::{as_user, Cluster};
-use crate::support::files::{end_visitor, twins, unprotected, visitor};
+use crate::support::cluster::Cluster;
+use crate::support::files::{as_visitor, end_visitor, twins, unprotected, visitor};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with};
 use crate::switch::Faults;
@@ -82,7 +82,7 @@ fn frozen(cluster: &mut Cluster) -> Result<()> {
 /// fails too.
 fn strangers(cluster: &mut Cluster) -> Result<()> {
     let (job, dir) = visitor(cluster, 1)?;
-    cluster.sh(2, &as_user(&format!("echo a >{dir}/own && rm {dir}/own")))?;
+    cluster.sh(2, &as_visitor(cluster, &format!("echo a >{dir}/own && rm {dir}/own"))?)?;
     let root = dir.replace("cwd", "root");
     for (command, path) in [("cat", "etc/shadow"), ("mkdir", "tmp/roots"), ("ls", "root")] {
         let said = cluster.sh(2, &format!("! {command} {root}/{path} 2>&1"))?;

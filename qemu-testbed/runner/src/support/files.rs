@@ -5,6 +5,7 @@ use std::ops::Range;
 use anyhow::Result;
 
 use super::cluster::{Cluster, SOON};
+use crate::process::quote;
 
 /// Turns node2's `fs.protected_*` settings off meanwhile, so that only the home's can deny access.
 pub(crate) fn unprotected(cluster: &Cluster, act: impl FnOnce() -> Result<()>) -> Result<()> {
@@ -31,4 +32,11 @@ pub(crate) fn visitor(cluster: &Cluster, home: usize) -> Result<(u32, String)> {
 pub(crate) fn end_visitor(cluster: &Cluster, job: u32) -> Result<()> {
     cluster.sh(1, &format!("clusterctl job kill {job}"))?;
     cluster.ended(1, job, SOON)
+}
+
+/// A command line with the credentials of a [`visitor`] from node1, where its user has a further
+/// group. The home serves no others.
+pub(crate) fn as_visitor(cluster: &Cluster, line: &str) -> Result<String> {
+    let groups = cluster.sh(1, "id -G user")?.replace(' ', ",");
+    Ok(format!("setpriv --reuid user --regid user --groups {groups} sh -c {}", quote(line)))
 }

@@ -6,7 +6,7 @@ use crate::build;
 use crate::process::quote;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::counters;
-use crate::support::files::{end_visitor, visitor};
+use crate::support::files::{as_visitor, end_visitor, visitor};
 use crate::support::module::{build_selftest, reload, SELFTEST};
 use crate::support::scenario::{long, Scenario};
 use crate::switch::Faults;
@@ -25,7 +25,8 @@ fn attacker(cluster: &mut Cluster) -> Result<()> {
     reload(cluster, 2, &format!("insmod {SELFTEST}"))?;
     let (job, dir) = visitor(cluster, 1)?;
     // This gives the first job handles that the second does not have.
-    cluster.sh(2, &as_user(&format!("ls -l {}/usr/sbin", dir.replace("cwd", "root"))))?;
+    cluster
+        .sh(2, &as_visitor(cluster, &format!("ls -l {}/usr/sbin", dir.replace("cwd", "root")))?)?;
     let (other, _) = visitor(cluster, 1)?;
     let said = cluster.sh(2, "dd if=/proc/sys/holon/tree/forged count=1 status=none")?;
     ensure!(said == "ok", "{said}");
@@ -37,7 +38,7 @@ fn attacker(cluster: &mut Cluster) -> Result<()> {
 fn cut_off(cluster: &mut Cluster) -> Result<()> {
     let (job, dir) = visitor(cluster, 1)?;
     cluster.sh(1, "echo old >/home/user/word")?;
-    let read = format!("setpriv --reuid user --regid user --init-groups cat {dir}/word");
+    let read = as_visitor(cluster, &format!("exec cat {dir}/word"))?;
     let reads = |cluster: &Cluster| {
         ensure!(cluster.sh(2, &read)? == "old", "node2 reads something else");
         counters::read(cluster, 2, "tree/reads")
