@@ -44,7 +44,10 @@ pub(super) fn has_ended(record: &JobRecord) -> bool {
 }
 
 fn nothing_kept(record: &JobRecord) -> ApiError {
-    let why = match record.carried.iter().find_map(|it| it.problem.as_ref()) {
+    // A member of a group names the job to which it has left its results.
+    let ceded = record.carried.iter().filter(|_| record.group.is_some());
+    let problems = record.carried.iter().filter_map(|it| it.problem.as_ref());
+    let why = match problems.chain(ceded.filter_map(|it| it.changes.as_ref())).next() {
         Some(note) => note,
         None => "its files are in their original directories",
     };
@@ -61,7 +64,17 @@ pub(super) fn discard(api: &Api, record: &JobRecord) -> Result<String, ApiError>
     }
     (0..record.carried.len())
         .try_for_each(|index| release(api, record, index, "the results were discarded".into()))?;
-    Ok(format!("discarded the results of job {}", record.job))
+    let others = others_in_copy(api, record).map(|it| format!(", {it}")).unwrap_or_default();
+    Ok(format!("discarded the results of job {}{others}", record.job))
+}
+
+/// Names the other jobs whose results are in the copy of this one.
+pub(super) fn others_in_copy(api: &Api, record: &JobRecord) -> Option<String> {
+    let members = api.cluster.state().jobs.members(&record.group.as_ref()?.id);
+    let others = members.iter().filter(|it| it.job != record.job).map(|it| it.job.to_string());
+    let others = Vec::from_iter(others);
+    let jobs = if others.len() == 1 { "job" } else { "jobs" };
+    (!others.is_empty()).then(|| format!("with those of {jobs} {}", others.join(", ")))
 }
 
 fn release(api: &Api, record: &JobRecord, index: usize, note: String) -> Result<(), ApiError> {

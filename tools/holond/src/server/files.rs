@@ -169,6 +169,8 @@ impl Client<'_> {
         let sizes = self.api.cluster.call_each(&holders, &MeasureResults { job }, ACTION_TIME);
         let copied = || record.carried.iter().filter(|it| it.copy_on.is_some());
         let problem = copied().find_map(|it| it.problem.clone());
+        let note = problem.unwrap_or_else(|| "not written back".into());
+        let others = fetch::others_in_copy(self.api, record).map(|it| format!("; {it}"));
         KeptRow {
             node: Vec::from_iter(holders.iter().map(|slot| self.name(*slot))).join(","),
             job: Some(job),
@@ -176,7 +178,7 @@ impl Client<'_> {
             bytes: sizes.into_iter().map(|(_, size)| size.ok()).sum(),
             time: record.ended().map(String::from),
             only_copy: true,
-            note: problem.unwrap_or_else(|| "not written back".into()),
+            note: note + &others.unwrap_or_default(),
             ..Item::Results(job).row()
         }
     }
@@ -210,7 +212,11 @@ impl Client<'_> {
         let elsewhere = format!("`clusterctl files recover job-{job} --to DIR` gets a copy");
         match request {
             FilesRequest::Free { only_copy: true, .. } => fetch::discard(api, &record),
-            FilesRequest::Free { .. } => Err(request.only_copy()),
+            FilesRequest::Free { .. } => {
+                let mut error = request.only_copy();
+                error.why.extend(fetch::others_in_copy(api, &record).map(|it| format!(", {it}")));
+                Err(error)
+            }
             FilesRequest::Recover { paths, to: None, .. } if paths.is_empty() => {
                 let mut lines = vec![format!("wrote the results of job {job} back")];
                 for slot in holders(&record) {

@@ -2,7 +2,7 @@
 
 use crate::cluster::failover::reconcile;
 use crate::cluster::listener::Superseded;
-use crate::cluster::record::JobRecord;
+use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::UpdateJobs;
 use crate::cluster::Cluster;
 use std::sync::Arc;
@@ -21,6 +21,9 @@ enum Verdict {
     /// It is a job of this home from before a reboot. The nodes that saw the failure decide about
     /// it.
     EarlierLife,
+    /// It shows that a member of a divided group was killed from the other side, which has gone on
+    /// in its own files since. It must win, with this revision.
+    Yield(u32),
 }
 
 fn verdict(known: Option<&JobRecord>, said: &JobRecord, own: u32) -> Verdict {
@@ -35,6 +38,9 @@ fn verdict(known: Option<&JobRecord>, said: &JobRecord, own: u32) -> Verdict {
         return if is_ours { Verdict::Drop } else { Verdict::Doubt };
     }
     let same_run = said.restarts() == known.restarts() && said.home == own;
+    if is_ours && same_run && said.state() == JobState::Ended && known.is_held() {
+        return Verdict::Yield(known.revision() + 1);
+    }
     if is_ours && same_run && said.state().is_over() {
         return match said.revision() >= known.revision() {
             true => Verdict::Defend(said.revision() + 1),
@@ -50,7 +56,7 @@ fn verdict(known: Option<&JobRecord>, said: &JobRecord, own: u32) -> Verdict {
 
 /// Merges records, and reports the runs that they supersede.
 pub(crate) fn take(cluster: &Arc<Cluster>, records: Vec<JobRecord>) {
-    for record in records {
+    for mut record in records {
         let (job, home, over, restarts) =
             (record.job, record.home, record.state().is_over(), record.restarts());
         if cluster.listener().claim_record(&record) {
@@ -61,6 +67,10 @@ pub(crate) fn take(cluster: &Arc<Cluster>, records: Vec<JobRecord>) {
             let old = state.jobs.get(job).cloned();
             match verdict(old.as_ref(), &record, cluster.node.own()) {
                 Verdict::Take => drop(state.jobs.merge(record)),
+                Verdict::Yield(revision) => {
+                    record.overtake(revision);
+                    state.jobs.merge(record);
+                }
                 Verdict::Drop => continue,
                 Verdict::Doubt => {
                     drop(state);
@@ -92,8 +102,8 @@ pub(crate) fn take(cluster: &Arc<Cluster>, records: Vec<JobRecord>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::record::group::Group;
     use crate::cluster::record::tests::record;
-    use crate::cluster::record::JobState;
 
     #[test]
     fn nobody_else_ends_a_job_that_runs_here() {
@@ -107,6 +117,15 @@ mod tests {
         assert_eq!(verdict(Some(&ahead), &said, 0), Verdict::Drop);
         let ended = record(3, 0).in_state(JobState::Ended);
         assert_eq!(verdict(Some(&ended), &said, 0), Verdict::Drop);
+    }
+
+    #[test]
+    fn a_held_member_that_was_killed_elsewhere_does_not_come_back() {
+        let group = Some(Group { held: Some(Vec::new()), ..Group::new(3, "2027", 1, 0) });
+        let ours = JobRecord { group, ..record(3, 0) }.forged(|life| life.revision = 5);
+        let said = |state| record(3, 0).in_state(state).forged(|life| life.revision = 5);
+        assert_eq!(verdict(Some(&ours), &said(JobState::Ended), 0), Verdict::Yield(6));
+        assert_eq!(verdict(Some(&ours), &said(JobState::Lost), 0), Verdict::Defend(6));
     }
 
     #[test]

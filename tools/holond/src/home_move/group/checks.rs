@@ -52,10 +52,14 @@ pub(super) fn form(it: &HomeMoves, all: &[JobRecord], how: &LeaveHome) -> Result
     if let Some((job, why)) = all.iter().find_map(|it| Some((it.job, misfit(it, first)?))) {
         return Err(of_member(job, Blocked::new(Cause::Job, why)));
     }
-    // The checks of the members report any other failure.
-    if let Err(CallError::Refused(_)) = it.cluster.call(how.to, &OfferGroup, ACTION_TIME) {
+    if let Err(error) = it.cluster.call(how.to, &OfferGroup, ACTION_TIME) {
         let name = it.node.config.name(how.to);
-        let why = format!("{name} runs an older release, which gives each job its own copy");
+        let why = match error {
+            CallError::Refused(_) => {
+                format!("{name} runs an older release, which gives each job its own copy")
+            }
+            other => format!("{name}: {other}"),
+        };
         return Err(Blocked::new(Cause::Target, why));
     }
     let group = Group::new(first.job, &now_rfc3339(), it.node.own(), how.to);

@@ -4,11 +4,13 @@
 use super::{here, stop};
 use crate::cluster::record::group::Group;
 use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::requests::GetJob;
 use crate::cluster::table::store;
 use crate::cluster::Cluster;
 use crate::home_move::HomeMoves;
 use crate::host::cgroup;
 use crate::host::proc_status::pid_in_job;
+use crate::rpc::QUERY_TIME;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Standing {
@@ -58,16 +60,27 @@ fn waiting(it: &HomeMoves, id: &str) -> Vec<JobRecord> {
 /// Continues this node's members if the group is united. The caller has their turns.
 pub(super) fn conclude(it: &HomeMoves, group: &Group) {
     match standing_on(&it.cluster, &group.id, it.node.own()) {
-        Standing::United => {
+        Standing::United if lost_are_gone(it, &group.id) => {
             waiting(it, &group.id).iter().for_each(|member| release(it, member));
             store::write(&it.cluster);
         }
-        Standing::Moving | Standing::Divided => {
+        Standing::United | Standing::Moving | Standing::Divided => {
             let mut all = waiting(it, &group.id);
             all.retain(|member| member.is_held() && member.moving_to.is_none());
             all.iter().for_each(|member| pin(it, member.job));
         }
     }
+}
+
+/// Whether the homes of the lost members agree. One that was only cut off is heard a moment before
+/// it has corrected their records.
+fn lost_are_gone(it: &HomeMoves, id: &str) -> bool {
+    let mut lost = it.cluster.state().jobs.members(id);
+    lost.retain(|one| one.state() == JobState::Lost && it.node.config.node(one.home).is_some());
+    lost.iter().all(|one| {
+        let theirs = it.cluster.call(one.home, &GetJob { job: one.job }, QUERY_TIME);
+        theirs.is_ok_and(|it| it.record.is_none_or(|it| it.state().is_over()))
+    })
 }
 
 /// Keeps the processes of a stopped job on this node, where they can be continued.

@@ -18,6 +18,7 @@ use crate::transfer::turns::Turn;
 use holon_api::rows::JobMoved;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// How often a move is attempted if the jobs change under it, or only some of them have left.
@@ -133,6 +134,8 @@ struct Party<'a> {
 #[derive(Default)]
 struct Progress {
     stopped_at: Option<Instant>,
+    /// By member, the result of [`stop::switches`] before the last pass.
+    switches: BTreeMap<u32, Option<BTreeMap<PathBuf, String>>>,
     /// The size of the shared files.
     shared_bytes: u64,
     /// By member that has left, the size of its other files.
@@ -150,7 +153,7 @@ impl Party<'_> {
         }
         let inner = Mutex::new(Ok(()));
         let copy_shared = || {
-            let result = self.run_from(index + 1);
+            let result = self.run_from(index + 1).and_then(|()| self.has_rested(job));
             inner.lock().clone_from(&result);
             result
         };
@@ -203,7 +206,22 @@ impl Party<'_> {
         let list = || Ok(checked.joint.pids().map_err(|stays| stays.error)?.collect());
         stop::all(list, it.node.time(STOP_TIME)).map_err(|it| Blocked::new(Cause::Job, it))?;
         let check = |job: &Candidate| self.can_go(job).map_err(|it| of_member(job.record.job, it));
-        checked.members.iter().try_for_each(check)
+        checked.members.iter().try_for_each(check)?;
+        for job in &checked.members {
+            let switches = stop::switches(job.pids()?);
+            self.progress.lock().switches.insert(job.record.job, switches);
+        }
+        Ok(())
+    }
+
+    /// Fails if somebody has continued a member since the last pass, which would lack its writes.
+    fn has_rested(&self, job: &Candidate) -> Result<(), Blocked> {
+        let now = stop::switches(job.pids()?);
+        if now.is_some() && self.progress.lock().switches.get(&job.record.job) == Some(&now) {
+            return Ok(());
+        }
+        let why = "another program has continued it during the move";
+        Err(of_member(job.record.job, Blocked::new(Cause::Change, why).fix("try again")))
     }
 
     /// Asks the module about a stopped member, so that it does not refuse that after others.
@@ -234,6 +252,8 @@ impl Party<'_> {
                     let own_bytes = progress.left.get(&job).copied().unwrap_or(0);
                     let copied_bytes = own_bytes + std::mem::take(&mut progress.shared_bytes);
                     let (total_us, moved) = (micros_since(began), moved(it, job, self.how.to));
+                    // It has been stopped while its temporary files were saved, too.
+                    let freeze_us = progress.stopped_at.map_or(0, micros_since);
                     done.push(JobMoved { freeze_us, total_us, copied_bytes, ..moved });
                 }
                 other => result = require_moved(&other, job).map_err(|it| of_member(job, it)),

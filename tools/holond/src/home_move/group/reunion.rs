@@ -70,20 +70,25 @@ fn join_if_due(it: &Arc<HomeMoves>, group: &Group, jobs: Vec<u32>) {
     next.take_if(|_| is_started);
 }
 
-/// The jobs that are stopped because their group is divided.
+/// The jobs that are stopped because their group is moving or divided.
 pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
     let is_held = |it: &&JobRecord| it.is_held() && !it.state().is_over();
     let held: Vec<JobRecord> = cluster.state().jobs.all().filter(is_held).cloned().collect();
     let describe = |record: &JobRecord| {
         let group = record.group.as_ref()?;
         let other = cluster.node.config.name(group.opposite(record.home)?);
-        (standing_on(cluster, &group.id, record.home) == Standing::Divided).then(|| {
-            format!(
-                "job {} is stopped until it is on one node with the jobs on {other} that share its \
-                 files, or those are ended with `clusterctl job kill -s KILL`",
-                record.job
-            )
-        })
+        let until = match standing_on(cluster, &group.id, record.home) {
+            Standing::United => return None,
+            Standing::Moving => {
+                "the jobs that share its files have moved; if that lasts, see `journalctl -u holond`"
+                    .into()
+            }
+            Standing::Divided => format!(
+                "it is on one node with the jobs on {other} that share its files, or those are \
+                 ended with `clusterctl job kill -s KILL`"
+            ),
+        };
+        Some(format!("job {} is stopped until {until}", record.job))
     };
     held.iter().filter_map(describe).collect()
 }

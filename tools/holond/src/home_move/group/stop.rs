@@ -36,6 +36,18 @@ pub(super) fn is_stopped(pid: i32) -> bool {
     threads(pid).filter_map(|it| status(&it)).all(|(state, _)| matches!(state, 'T' | 'Z' | 'X'))
 }
 
+/// How often each thread of these processes has been switched out, or `None` if one is running.
+/// Equal results show that none has run in between.
+pub(super) fn switches(pids: impl Iterator<Item = i32>) -> Option<BTreeMap<PathBuf, String>> {
+    let pids = Vec::from_iter(pids);
+    let counts = |thread: PathBuf| {
+        let status = String::from_utf8_lossy(&fs::read(thread.join("status")).ok()?).into_owned();
+        Some((thread, status.lines().filter(|it| it.contains("_ctxt_switches:")).collect()))
+    };
+    let all = pids.iter().flat_map(|pid| threads(*pid)).filter_map(counts).collect();
+    pids.into_iter().all(is_stopped).then_some(all)
+}
+
 /// Whether a thread has stopped while it was reading the clock, so that it could not move.
 fn is_in_vdso(pid: i32) -> bool {
     let number = |text: &str| u64::from_str_radix(text.trim().trim_start_matches("0x"), 16).ok();
@@ -104,6 +116,21 @@ mod tests {
     fn in_group(group: i32) -> Vec<i32> {
         let all = procfs::process::all_processes().expect("listed").flatten();
         all.flat_map(|it| it.stat()).filter(|it| it.pgrp == group).map(|it| it.pid).collect()
+    }
+
+    #[test]
+    fn a_process_that_was_continued_is_noticed_although_it_is_stopped_again() {
+        let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
+        let pid = child.id().cast_signed();
+        let stopped = || {
+            all(|| Ok(vec![pid]), Duration::from_secs(30)).expect("stopped");
+            switches([pid].into_iter())
+        };
+        let before = stopped();
+        resume(&[pid]);
+        let (running, again) = (switches([pid].into_iter()), stopped());
+        child.kill().and_then(|()| child.wait()).expect("ended");
+        assert!(before.is_some() && running.is_none() && again.is_some() && again != before);
     }
 
     #[test]

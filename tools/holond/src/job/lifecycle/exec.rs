@@ -85,7 +85,7 @@ pub(crate) fn start(
         return Err(refuse(format!("it is not running on {}", jobs.node.name())));
     };
     let _starting = init.admission.begin().ok_or_else(|| refuse("it has ended".into()))?;
-    if record.moving_to.is_some() {
+    if record.moving_to.is_some() || record.is_held() {
         return Err(refuse("its home is moving".into()).fix("try again"));
     }
     if record.account.uid != account.uid {

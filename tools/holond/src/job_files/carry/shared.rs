@@ -64,6 +64,15 @@ pub(crate) fn cede(it: &JobFiles, id: &str, emptied: Option<u32>) {
     let jobs = if named.len() == 1 { "job" } else { "jobs" };
     let note = format!("its changes are written back with those of {jobs} {}", named.join(", "));
     for member in holders.iter().filter(|member| !heirs.contains(&member.job)) {
+        // A sync reports an error only once, and it may have concerned the files of any member.
+        let is_damaged = member.sync_error().is_some();
+        let mark =
+            |heir| update_all(it, heir, |all| all.iter_mut().for_each(|it| it.is_lost = true));
+        let mut others = holders.iter().filter(|it| is_damaged && heirs.contains(&it.job));
+        if let Err(error) = others.try_for_each(mark) {
+            log::warn!("job {}: {error:#}", member.job);
+            continue;
+        }
         let mut note = Some(note.clone());
         let ceded = update_all(it, member, |all| {
             for carried in all {

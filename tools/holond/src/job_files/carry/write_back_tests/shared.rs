@@ -87,6 +87,19 @@ fn after_a_power_cut_one_job_keeps_the_copy_until_its_user_asks() {
 }
 
 #[test]
+fn a_failed_sync_of_one_job_keeps_the_copy_of_all_from_being_written_back() {
+    holon_simkit::needs_root!();
+    let bench = sweep();
+    sh(&bench.copy, "echo line >>table");
+    bench.it.cluster.change_job(3, |it| it.forge().ending.sync_error = Some((0, "EIO".into())));
+    bench.set_state(3, JobState::Lost);
+    assert_eq!(bench.outcome().1, [4, 5]);
+    [4, 5].into_iter().for_each(|job| bench.finish(job));
+    let (table, holders) = bench.outcome();
+    assert_eq!((&*table, holders.len()), ("head", 1));
+}
+
+#[test]
 fn a_conflict_keeps_the_lines_of_all_with_the_last_job() {
     holon_simkit::needs_root!();
     let bench = sweep();
