@@ -129,12 +129,16 @@ impl Reader {
         self.optional_section(name)?.with_context(|| format!("it has no section \"{name}\""))
     }
 
-    /// Parses a section, if it exists.
+    /// Parses a section, if it exists. A draft lacks those that the writer has
+    /// [repeated](crate::Writer::repeat_section), which were checked with an earlier checkpoint.
     pub fn optional_section<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
         // This is not checked earlier, so that a small node can hold a large job's replica.
         layout::check_sections(&self.index)?;
-        let parsed = match self.draft.as_ref().and_then(|it| it.json.get(name)) {
-            Some(json) => serde_json::from_slice(json).map(Some).map_err(anyhow::Error::from),
+        let parsed = match &self.draft {
+            Some(draft) => {
+                let json = draft.json.get(name);
+                json.map(|it| serde_json::from_slice(it)).transpose().map_err(anyhow::Error::from)
+            }
             None => self.index.get(name).map(|span| self.parse(*span)).transpose(),
         };
         parsed.with_context(|| format!("its section \"{name}\" is invalid"))

@@ -342,6 +342,20 @@ fn fuzzed_trees_are_refused_or_read_within_bounds() -> Result<()> {
 }
 
 #[test]
+fn a_draft_lacks_a_repeated_section_that_its_checkpoint_has() -> Result<()> {
+    let file = tempfile::tempfile()?;
+    let mut writer = Writer::create(Box::new(file.try_clone()?))?;
+    writer.section("steady", &7)?;
+    writer.commit()?;
+    writer.begin();
+    assert!(writer.repeat_section("steady"));
+    assert_eq!(writer.draft()?.optional_section::<u32>("steady")?, None);
+    writer.commit()?;
+    assert_eq!(Reader::open(file, None, &|_, _| ())?.section::<u32>("steady")?, 7);
+    Ok(())
+}
+
+#[test]
 fn a_draft_has_the_sections_and_images_of_its_checkpoint() -> Result<()> {
     let mut writer = Writer::create(Box::new(tempfile::tempfile()?))?;
     let block = random(&mut Rng::new(1), BLOCK_LEN);
