@@ -74,9 +74,10 @@ fn set_timescale(cluster: &mut Cluster, value: f64) -> Result<()> {
 fn has_no_room(cluster: &Cluster, job: u32) -> Result<()> {
     eventually("the lack of room to be reported", 3 * SOON, || {
         let row = cluster.json(1, &format!("job show {job}"))?;
-        let why = row["unprotected"].as_str().context("the job counts as protected")?;
+        ensure!(!row["unprotected"].is_null(), "the job counts as protected");
         ensure!(row["state"] == "running", "the job has not survived");
-        Ok(["room", "space", "full"].iter().any(|it| why.contains(it)).then(|| println!("{why}")))
+        let why = row["restore_obstacle"].as_str().unwrap_or_default();
+        Ok((why.contains("/home/user/venv") && why.contains("free some space")).then_some(()))
     })
     .with_context(|| describe(cluster, job))
 }
