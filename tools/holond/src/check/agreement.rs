@@ -116,8 +116,9 @@ pub(super) fn check_accounts(host: &Host, others: &Others, report: &mut Report) 
         if all.is_empty() {
             report.ok(SUBJECT, &format!("they are the same as on {node}"));
         } else {
-            let remedy = "the jobs of these users stay at home until the IDs agree: use `adduser \
-                          --uid`, `addgroup --gid`, `usermod -u` and `groupmod -g`";
+            let remedy = "these users' jobs stay at home, unless only a supplementary group is \
+                          missing: use `adduser --uid`, `addgroup --gid`, `usermod -u` and \
+                          `groupmod -g`";
             report.warn(SUBJECT, &all.join("; "), remedy);
         }
     }

@@ -256,7 +256,7 @@ fn differences_from_a_member_are_named() {
         "node1 runs Linux 7.3.1",
         "compared with node1, it lacks bmi1, and adds avx",
         "user anna has ID 1000 here but 1001 on node1; user bo (ID 1000 on node1) is missing here; \
-         group kvm has ID 111 here but 112 on node1; the jobs",
+         group kvm has ID 111 here but 112 on node1; these users' jobs",
         "it is 5 s ahead of that of node1",
     ] {
         assert_finds(&report, Level::Warning, words);
