@@ -80,7 +80,8 @@ pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
         let until = match standing_on(cluster, &group.id, record.home) {
             Standing::United => return None,
             Standing::Moving => {
-                "the jobs that share its files have moved; if that lasts, see `journalctl -u holond`"
+                "the jobs that share its files have moved; if that lasts, see `journalctl -u \
+                 holond`"
                     .into()
             }
             Standing::Divided => format!(
