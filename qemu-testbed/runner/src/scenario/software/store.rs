@@ -17,7 +17,8 @@ const JOBS: usize = 4;
 const LARGE_MB: u64 = 101;
 /// What stored checkpoints leave free on a guest's disk, and room for some of them.
 const FREE_MB: &str = "$(df -m --output=size . | tail -n 1) / 20 + 60";
-const CHECKPOINTS: &str = "--checkpoint-every 5m";
+/// The first job has to become protected without waiting for its next checkpoint.
+const CHECKPOINTS: &str = "--checkpoint-every 1h";
 
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     set_up(cluster, &[Virtual])?;

@@ -412,8 +412,10 @@ pub(super) fn repair(
     if !sound.contains(&cluster.node.own()) {
         work.chain = None;
     }
+    // The user may have removed the obstacle, and the next checkpoint can be hours away.
+    let asks_again = verify || last.obstacle.is_some() && !job.checkpoints.tandem;
     let (vetted, searches) =
-        (if verify { &[] } else { &sound[..] }, verify || last.obstacle.is_none());
+        (if asks_again { &[] } else { &sound[..] }, verify || last.obstacle.is_none());
     let choice = Choice { present: &sound, prefer: Prefer::Cpu, vetted, searches };
     let Placed { mut holders, errors, obstacle } =
         vetting::place(cluster, (job, last), &choice, &drop, |slot| {

@@ -23,6 +23,9 @@ use std::time::{Duration, Instant};
 const BUSY_MAX: usize = 4;
 /// How often the holders are asked whether they still have their files.
 const CHECK_TIME: Duration = Duration::from_secs(15);
+/// The pause before a holder that cannot restore a checkpoint is asked again, as a multiple of the
+/// time that its answer took.
+const REFUSAL_FACTOR: u32 = 10;
 /// The pause between two verifications of all blocks, as a multiple of the time that one takes.
 const SCRUB_FACTOR: u32 = 200;
 /// The pause after a failed checkpoint. It doubles with each failure, up to the job's interval.
@@ -162,7 +165,9 @@ fn check_if_due(it: &Checkpoints, job: u32, work: &mut Work) {
         log::info!("cannot replace a copy of the checkpoint of job {job}: {error:#}");
     }
     warn_of_replica(it, job, work);
-    work.next_check = Timer::after(CHECK_TIME);
+    let is_refused = it.cluster.job(job).is_some_and(|now| now.restore_obstacle().is_some());
+    let rest = if is_refused { began.elapsed() * REFUSAL_FACTOR } else { Duration::ZERO };
+    work.next_check = Timer::after(CHECK_TIME.max(rest));
     if verify {
         work.next_scrub = Timer::after(SCRUB_TIME.max(began.elapsed() * SCRUB_FACTOR));
     }
