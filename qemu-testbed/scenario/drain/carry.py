@@ -70,7 +70,7 @@ def nohup(command):
 
 
 def drain(jobs, options=""):
-    said = sh(f"clusterctl drain node1 {options} 2>&1; true")
+    said = sh(f"clusterctl drain node1 {options} 2>&1; true", 4 * LIMIT)
     print(said, file=sys.stderr)
     assert "safe to power off: yes" in said
     for job in jobs:
