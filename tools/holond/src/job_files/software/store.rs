@@ -120,6 +120,9 @@ pub(super) struct Draft<'a> {
     it: &'a JobFiles,
     id: &'a TreeId,
     path: PathBuf,
+    /// The store's directory. `syncfs` is only sure to report the write-back errors that occur
+    /// after its file was opened, so this is opened before anything is written.
+    parent: File,
     _building: RwLockReadGuard<'a, ()>,
 }
 
@@ -131,7 +134,8 @@ impl<'a> Draft<'a> {
         remove(&path);
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
         created.with_context(|| format!("cannot create {}", path.display()))?;
-        Ok(Self { it, id, path, _building: building })
+        let parent = File::open(directory(it))?;
+        Ok(Self { it, id, path, parent, _building: building })
     }
 
     /// Where its top is to be created.
@@ -141,13 +145,11 @@ impl<'a> Draft<'a> {
 
     /// `listing` is the JSON that describes it.
     pub(super) fn commit(self, listing: &[u8]) -> Result<()> {
-        // Only an open file reports the errors of earlier write-backs.
-        let parent = File::open(directory(self.it))?;
         fs::write(self.path.join(LISTING), listing)?;
-        nix::unistd::syncfs(&parent).context("cannot sync it")?;
+        nix::unistd::syncfs(&self.parent).context("cannot sync it")?;
         fs::rename(&self.path, directory(self.it).join(self.id.as_str()))?;
         find(self.it, self.id);
-        Ok(parent.sync_all()?)
+        Ok(self.parent.sync_all()?)
     }
 }
 
