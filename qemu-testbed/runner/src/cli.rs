@@ -26,6 +26,9 @@ pub(crate) struct Cli {
     /// Use a guest image that has the servers and runtimes which long scenarios would unpack
     #[arg(long, global = true, env = "HOLON_TESTBED_PRELOAD")]
     pub preload: bool,
+    /// Compile the module incrementally and without LTO, as `reload` and `test --reuse` do
+    #[arg(long, global = true, env = "HOLON_TESTBED_INCREMENTAL")]
+    pub incremental: bool,
     /// Imitate fast guests: wait before each step, and turn off their periodic writeback
     #[arg(long, global = true, env = "HOLON_TESTBED_STEP_DELAY", value_name = "SECONDS")]
     #[arg(default_value = "0", value_parser = crate::delay::parse)]
@@ -125,9 +128,6 @@ pub(crate) struct Build {
     /// Build the tools in the development profile, as `up` and `test` do, instead of for release
     #[arg(long)]
     pub dev: bool,
-    /// Compile the module incrementally and without LTO, as `reload` and `test --reuse` do
-    #[arg(long)]
-    pub incremental: bool,
     /// Also build the module with its self-test ioctls, which some scenarios load
     #[arg(long)]
     pub selftest: bool,
@@ -285,9 +285,6 @@ pub(crate) struct Up {
     /// Do not give node1 a package, a group and a mount that the other nodes lack
     #[arg(long)]
     pub alike: bool,
-    /// Compile the module incrementally, as `reload` and `test --reuse` do
-    #[arg(long)]
-    pub incremental: bool,
     /// Install the packages of the last build instead of building
     #[arg(long, conflicts_with = "bare")]
     pub no_build: bool,

@@ -60,6 +60,9 @@ fn run(cli: Cli) -> Result<ExitCode> {
     let kernel = if cli.hardware { image::Kernel::Hardware } else { cli.kernel };
     image::choose(kernel);
     image::choose_preload(cli.preload);
+    if cli.incremental {
+        build::prefer_incremental();
+    }
     delay::choose(cli.step_delay);
     match cli.command {
         Command::Prepare(args) => prepare(&args)?,
@@ -125,9 +128,6 @@ fn prepare(args: &cli::Prepare) -> Result<()> {
 
 fn build(args: &cli::Build) -> Result<()> {
     tools::choose(if args.dev { Profile::Tested } else { Profile::Shipped });
-    if args.incremental {
-        build::prefer_incremental();
-    }
     for package in build::all(consent(args.yes))?.1 {
         ui::print(&package.to_string_lossy())?;
     }
@@ -171,9 +171,6 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
         (false, false) => Payload::Holon,
     };
     note_files(args.files);
-    if args.incremental {
-        build::prefer_incremental();
-    }
     if args.yes {
         host::prepare(Consent::Given)?;
     }
