@@ -3,6 +3,7 @@
 mod cost;
 pub(super) mod desktop;
 pub(super) mod everyday;
+pub(super) mod family;
 pub(super) mod files;
 mod forwarded;
 pub(super) mod intercepted;
@@ -15,6 +16,7 @@ mod numpy;
 mod pools;
 pub(super) mod ps;
 mod requests;
+pub(super) mod returns;
 mod transfers;
 
 use std::collections::BTreeSet;

@@ -1,6 +1,9 @@
 //! Real scientific and server runtimes compute while they are moved, drained, saved and restored.
 
 pub(super) mod cpus;
+pub(super) mod julia;
+pub(super) mod mpi;
+pub(super) mod torch;
 
 use std::path::Path;
 
