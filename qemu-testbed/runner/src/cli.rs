@@ -7,6 +7,7 @@ use clap::{value_parser, Args, Parser, Subcommand, ValueEnum};
 
 use crate::image::Kernel;
 use crate::instance::control::Encryption;
+use crate::support::programs::Package;
 
 /// Builds virtual machines, runs Holon clusters on them, injects faults, and runs the tests.
 #[derive(Debug, Parser)]
@@ -72,6 +73,15 @@ pub(crate) enum Command {
         source: String,
         /// Path on the host
         destination: PathBuf,
+    },
+    /// Install large programs on all nodes, until they are powered off
+    Programs {
+        /// Programs to install
+        #[arg(required = true)]
+        packages: Vec<Package>,
+        /// Also compile this C file with each MPI library, as /usr/local/bin/NAME-LIBRARY
+        #[arg(long, value_name = "FILE")]
+        compile: Option<PathBuf>,
     },
     /// Power a node off without shutting it down
     Kill {

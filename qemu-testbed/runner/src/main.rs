@@ -78,6 +78,9 @@ fn run(cli: Cli) -> Result<ExitCode> {
         Command::Pull { node, source, destination } => {
             Instance::open(&dir)?.ssh(node.0)?.pull(&source, &destination)?;
         }
+        Command::Programs { packages, compile } => {
+            support::programs::provide(Instance::open(&dir)?, &packages, compile.as_deref())?;
+        }
         Command::Kill { node } => Instance::open(&dir)?.kill(node.0)?,
         Command::Start { node, fresh } => start(&dir, node, fresh)?,
         Command::Pause { node } => Instance::open(&dir)?.pause(node.0)?,

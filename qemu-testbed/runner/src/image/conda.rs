@@ -20,11 +20,7 @@ pub(crate) fn ensure() -> Result<PathBuf> {
     let name = format!("conda-{}", Key::default().add(PREFIX).add_tree(&recipe)?.finish());
     let (dir, _lock) = (place::cache()?.join(&name), place::lock(&name)?);
     if !dir.exists() {
-        ensure!(
-            host::has_program("micromamba"),
-            "this scenario needs a conda environment, which micromamba creates; install that \
-             program in a directory of PATH"
-        );
+        require_micromamba()?;
         let step = Step::start("make a conda environment (once)");
         let part = dir.with_extension("part");
         root::remove(&part)?;
@@ -34,4 +30,13 @@ pub(crate) fn ensure() -> Result<PathBuf> {
         step.done();
     }
     Ok(dir.join("conda.deb"))
+}
+
+pub(super) fn require_micromamba() -> Result<()> {
+    ensure!(
+        host::has_program("micromamba"),
+        "this scenario needs a conda environment, which micromamba creates; install that \
+             program in a directory of PATH"
+    );
+    Ok(())
 }

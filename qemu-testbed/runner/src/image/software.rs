@@ -1,4 +1,5 @@
-//! A read-only disk with large programs from Debian and PyPI, whose recipe is in `guest/software`.
+//! Read-only disks with large programs from Debian, PyPI and conda-forge, whose recipes are in
+//! `guest/software` and `guest/programs`.
 //!
 //! Each guest would need many minutes to unpack them, so the host does it once for all.
 
@@ -8,43 +9,78 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::{disk, extras, root};
+use super::{conda, disk, extras, root};
 use crate::place::{self, Key};
 use crate::ui::Step;
 use crate::{host, process};
 
-/// Where guests mount the disk. In `/usr`, Holon treats its files like those of any package.
+/// Where guests mount the software disk. In `/usr`, Holon treats its files like any package's.
 pub(crate) const MOUNT_POINT: &str = "/usr/lib/testbed-software";
+/// Where guests mount the directories of the programs disk.
+pub(crate) const PROGRAMS: &str = "/opt";
 
-/// The disk, and a guest root on the host that has its files.
+/// A disk, and a guest root on the host that has its files.
 pub(crate) struct Software(PathBuf);
 
 impl Software {
-    /// Builds it unless it is in the cache.
+    /// The disk with numpy, R, Java and other programs. It is built unless it is in the cache.
     pub(crate) fn ensure() -> Result<Self> {
-        let (guest, recipe) = (root::ensure()?, place::recipe().join("software"));
-        let name =
-            format!("software-{}", Key::default().add(&guest.key).add_tree(&recipe)?.finish());
+        Self::ensure_of("software", MOUNT_POINT, &mut Key::default(), || {
+            let pip = process::output(Command::new("python3").args(["-m", "pip", "--version"]));
+            pip.map(drop).context("the software disk needs pip; install python3-pip")
+        })
+    }
+
+    /// The same for the disk with PyTorch, Dask, Julia and MPI.
+    pub(crate) fn ensure_programs() -> Result<Self> {
+        let mut key = Key::default();
+        key.add_tree(&place::recipe().join("software/link.py"))?;
+        Self::ensure_of("programs", PROGRAMS, &mut key, conda::require_micromamba)
+    }
+
+    fn ensure_of(
+        kind: &str,
+        top: &str,
+        key: &mut Key,
+        check_host: fn() -> Result<()>,
+    ) -> Result<Self> {
+        let (guest, recipe) = (root::ensure()?, place::recipe().join(kind));
+        let name = format!("{kind}-{}", key.add(&guest.key).add_tree(&recipe)?.finish());
         let (dir, _lock) = (place::cache()?.join(&name), place::lock(&name)?);
         if dir.exists() {
             return Ok(Self(dir));
         }
-        host::require_root("making the software disk")?;
-        process::output(Command::new("python3").args(["-m", "pip", "--version"]))
-            .context("the software disk needs pip; install python3-pip")?;
+        host::require_root(&format!("making the {kind} disk"))?;
+        check_host()?;
         let debs = extras::ensure(&root::words(&recipe.join("packages.txt"))?.join(" "), None)?;
-        let step = Step::start("make the disk with numpy, R, Java and other programs (once)");
+        let step = Step::start(format!("make the {kind} disk (once)"));
         let part = Self(dir.with_extension("part"));
         root::remove(&part.0)?;
         fs::create_dir(&part.0)?;
         // The recipe only adds files, so the copy can consist of hard links.
         process::output(Command::new("cp").arg("-al").arg(&guest.path).arg(part.root()))?;
         let mut build = Command::new(recipe.join("build.sh"));
-        process::output(build.arg(part.root()).arg(MOUNT_POINT).arg(debs))?;
-        disk::write_disk(&part.root().join(&MOUNT_POINT[1..]), "software", &part.disk())?;
+        build.env("MAMBA_ROOT_PREFIX", place::cache()?.join("mamba"));
+        process::output(build.arg(part.root()).arg(top).arg(debs))?;
+        disk::write_disk(&part.root().join(&top[1..]), kind, &part.disk())?;
         fs::rename(&part.0, &dir)?;
         step.done();
         Ok(Self(dir))
+    }
+
+    /// The file `result` of a shell command, which [`Self::run`] runs once beside a file `input`.
+    pub(crate) fn result_of(&self, line: &str, input: &str) -> Result<PathBuf> {
+        let name = format!("result-{}", Key::default().add(line).add(input).finish());
+        let (path, _lock) = (self.0.join(&name), place::lock("software-result")?);
+        if !path.exists() {
+            let part = path.with_extension("part");
+            fs::create_dir_all(&part)?;
+            fs::write(part.join("input"), input)?;
+            self.run(&part, line)?;
+            fs::rename(part.join("result"), &path)?;
+            fs::remove_dir_all(part)?;
+        }
+        Ok(path)
     }
 
     pub(crate) fn disk(&self) -> PathBuf {

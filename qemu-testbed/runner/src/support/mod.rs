@@ -32,6 +32,7 @@ pub(crate) mod outsider;
 pub(crate) mod packages;
 pub(crate) mod pattern;
 pub(crate) mod postgres;
+pub(crate) mod programs;
 pub(crate) mod redis;
 pub(crate) mod released;
 pub(crate) mod resting;

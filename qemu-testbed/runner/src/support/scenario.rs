@@ -18,6 +18,8 @@ pub(crate) struct Scenario {
     pub balance: Balance,
     /// Whether node1 has a package, a group and a mount that the others lack.
     pub are_unlike: bool,
+    /// Whether it needs the cluster that has the programs disk, and the memory for those.
+    pub has_programs: bool,
     /// Builds what only this scenario needs, before its time limit starts.
     pub prepare: fn() -> Result<()>,
 }
@@ -54,6 +56,7 @@ pub(crate) const fn long(name: &'static str, run: Test) -> Scenario {
         quick: false,
         balance: Balance::Asked,
         are_unlike: true,
+        has_programs: false,
         prepare: || Ok(()),
     }
 }

@@ -9,7 +9,7 @@ use crate::node::qmp::Qmp;
 
 /// The interpreter of the virtual environment with the packages from PyPI.
 pub(crate) const PYTHON: &str = "/usr/lib/testbed-software/venv/bin/python3";
-const DEVICE: &str = "/dev/disk/by-id/virtio-software";
+pub(super) const DEVICE: &str = "/dev/disk/by-id/virtio-software";
 
 /// For `Scenario::prepared_by`.
 pub(crate) fn prepare() -> Result<()> {
@@ -22,13 +22,10 @@ pub(crate) fn with_software(
     test: impl FnOnce(&mut Cluster) -> Result<()>,
 ) -> Result<()> {
     let (software, nodes) = (Software::ensure()?, 1..=cluster.len());
-    nodes.clone().try_for_each(|node| plug(cluster, node, &software))?;
+    plug_all(cluster, &software)?;
     let link = format!("python3 -IS {MOUNT_POINT}/link.py");
     let install = format!("mount -o ro --mkdir {DEVICE} {MOUNT_POINT} && {link} add");
     for node in nodes.clone() {
-        eventually(&format!("node{node} to find the software disk"), SOON, || {
-            Ok(cluster.capture(node, &format!("test -b {DEVICE}"))?.status.success().then_some(()))
-        })?;
         cluster.sh(node, &install)?;
     }
     let result = test(cluster);
@@ -38,7 +35,16 @@ pub(crate) fn with_software(
     result.and(removed)
 }
 
-/// The disk stays in the guest until that is powered off.
+/// Makes a disk appear as [`DEVICE`] on all nodes. It stays in a guest until that is powered off.
+pub(super) fn plug_all(cluster: &mut Cluster, software: &Software) -> Result<()> {
+    (1..=cluster.len()).try_for_each(|node| plug(cluster, node, software))?;
+    (1..=cluster.len()).try_for_each(|node| {
+        eventually(&format!("node{node} to find the software disk"), SOON, || {
+            Ok(cluster.capture(node, &format!("test -b {DEVICE}"))?.status.success().then_some(()))
+        })
+    })
+}
+
 fn plug(cluster: &mut Cluster, node: usize, software: &Software) -> Result<()> {
     let mut qmp = Qmp::connect(&cluster.instance().config.socket(node, "qmp"))?;
     let disks = qmp.execute("query-block", json!({}))?.to_string();

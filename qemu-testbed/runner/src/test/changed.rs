@@ -72,6 +72,7 @@ const AREAS: &[(&str, &[&str])] = &[
     ("netproto/src/lease", &["job-fence-"]),
     ("netproto/src/link/", TRANSPORT),
     ("qemu-testbed/guest/conda/", &["software-"]),
+    ("qemu-testbed/guest/programs/", &["runtime-"]),
     ("qemu-testbed/guest/software/", &["runtime-"]),
     ("qemu-testbed/guest/testing/", &["software-distributions"]),
     ("qemu-testbed/runner/src/support/environments", &["software-"]),

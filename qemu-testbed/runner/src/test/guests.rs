@@ -23,7 +23,7 @@ use crate::instance::{ready, reuse, unlike};
 use crate::scenario::order::{self, ENCRYPTED, MIXED, PLAIN, WIDE};
 use crate::support::cluster::Cluster;
 use crate::support::scenario::Scenario;
-use crate::support::{balancer, checks, cpus, evidence, soak};
+use crate::support::{balancer, checks, cpus, evidence, programs, soak};
 use crate::ui;
 
 /// A scenario that takes longer is considered hung, and its guests are powered off to end it.
@@ -59,7 +59,7 @@ struct Group {
 }
 
 /// All scenarios, by the kind of cluster that they need.
-fn groups(seed: u64) -> [Group; 5] {
+fn groups(seed: u64) -> [Group; 6] {
     let (payload, encryption, balance) = (Payload::LastBuild, Encryption::Plain, Balance::Asked);
     let usual = Spec { size: SIZE, seed, payload, encryption, balance, are_unlike: true };
     // Under emulation, the debug kernel cannot bring up more than ten CPUs in time.
@@ -68,8 +68,11 @@ fn groups(seed: u64) -> [Group; 5] {
     let mixed = Spec { size: Size { models: cpus::MODELS, ..SIZE }, ..usual };
     let sealed = Spec { encryption: Encryption::Wireguard, ..usual };
     let plain = Spec { size: Size { mem_mb: 1536, ..SIZE }, payload: Payload::Plain, ..usual };
+    let roomy = Spec { size: Size { mem_mb: programs::MEM_MB, ..SIZE }, ..usual };
+    let (with_programs, others) = order::unencrypted().partition(|it| it.has_programs);
     [
-        Group { spec: usual, scenarios: order::unencrypted().collect() },
+        Group { spec: usual, scenarios: others },
+        Group { spec: roomy, scenarios: with_programs },
         Group { spec: wide, scenarios: WIDE.iter().collect() },
         Group { spec: mixed, scenarios: MIXED.iter().collect() },
         Group { spec: sealed, scenarios: ENCRYPTED.iter().collect() },
