@@ -11,6 +11,7 @@ use std::time::Instant;
 use anyhow::{bail, ensure, Context, Result};
 
 use super::cluster::{as_user, eventually, Cluster, Running, SOON};
+use super::programs::{with_programs, Package};
 use super::software::{with_software, PYTHON};
 use crate::image::software::{Software, MOUNT_POINT};
 use crate::{place, process};
@@ -28,12 +29,14 @@ pub(crate) struct Program {
     pub build: &'static str,
     /// The packages of its own virtual environment in the user's home, if it has one.
     pub installs: Option<&'static str>,
+    /// What it needs of the programs disk, which then replaces the software disk.
+    pub package: Option<Package>,
     /// How many further lines of input it needs before it answers one.
     pub lead: usize,
 }
 
 pub(crate) const fn program(name: &'static str, command: &'static str) -> Program {
-    Program { name, command, build: ":", installs: None, lead: 0 }
+    Program { name, command, build: ":", installs: None, package: None, lead: 0 }
 }
 
 /// What happens to the running jobs, until they are compared with the host's copy in a directory.
@@ -45,7 +48,10 @@ pub(crate) fn run_at(
     programs: &[Program],
     disturb: Disturb,
 ) -> Result<()> {
-    let (software, on_host) = (Software::ensure()?, cluster.instance().config.dir.join("runtime"));
+    let packages = Vec::from_iter(programs.iter().filter_map(|it| it.package));
+    let software =
+        if packages.is_empty() { Software::ensure() } else { Software::ensure_programs() }?;
+    let on_host = cluster.instance().config.dir.join("runtime");
     if on_host.exists() {
         fs::remove_dir_all(&on_host)?;
     }
@@ -55,7 +61,7 @@ pub(crate) fn run_at(
     cluster.sh(home, &format!("rm -rf {WORK} && install -d -o user -g user {WORK}"))?;
     cluster.push(home, &on_host, &format!("{WORK}/files"))?;
     cluster.sh(home, &format!("chmod -R a+rX {WORK}/files"))?;
-    with_software(cluster, |cluster| {
+    let test = |cluster: &mut Cluster| {
         let mut jobs = Vec::new();
         // One at a time, because a start takes all the CPU time that an emulated guest can get.
         let result: Result<()> = programs.iter().try_for_each(|program| {
@@ -69,7 +75,11 @@ pub(crate) fn run_at(
         let failures: Vec<_> = jobs.into_iter().flat_map(|job| job.failures).collect();
         ensure!(failures.is_empty(), "these have failed: {}", failures.join("; "));
         result.and(cleaned)
-    })
+    };
+    match packages.is_empty() {
+        true => with_software(cluster, test),
+        false => with_programs(cluster, &packages, test),
+    }
 }
 
 /// Drains the jobs' home and waits for their return. The caller checks the drain's exit status
