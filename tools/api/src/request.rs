@@ -123,6 +123,13 @@ pub enum Request {
         /// The node to move to.
         to: String,
     },
+    /// Attempt one move as the balancer would, whatever the load. Only tests send this.
+    BalanceMove {
+        /// The process. Away from home, the whole tree that it is in moves.
+        process: ProcessId,
+        /// The node to move to.
+        to: String,
+    },
     /// Tell whether a process can move.
     Explain {
         /// The process.
@@ -404,7 +411,7 @@ pub enum Reply {
     /// The job's terminal has moved with its home, and [`Request::Attach`] connects to it there.
     /// Input that was not acknowledged has been discarded.
     HomeMoved,
-    /// To [`Request::Migrate`].
+    /// To [`Request::Migrate`] and [`Request::BalanceMove`].
     Moved(Moved),
     /// To [`Request::JobMove`].
     JobMoved(JobMoved),

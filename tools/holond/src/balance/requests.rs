@@ -1,9 +1,10 @@
 //! The requests between load balancers and those of `clusterctl`, and their handlers.
 
 use super::{report, unit, wire, Balance, SAMPLE_GAP};
+use crate::migrate::executor::{self, Attempt};
 use crate::rpc::request;
-use holon_api::rows::{BalanceRow, DecisionRow};
-use holon_api::ProcessId;
+use holon_api::rows::{BalanceRow, DecisionRow, Moved};
+use holon_api::{ApiError, Code, ProcessId};
 use sched_migrate::policy::balancer;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -25,6 +26,14 @@ pub(crate) struct ForcedHome {
     pub(crate) is_pinned: bool,
 }
 request!(ForcedHome => ());
+
+/// Asks the receiver to move one of its processes as if its balancer had chosen that.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ForceMove {
+    pub(crate) process: ProcessId,
+    pub(crate) to: u32,
+}
+request!(ForceMove => Moved);
 
 /// Asks for the receiver's row of `clusterctl balance`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,6 +84,7 @@ pub(super) fn register(balance: &Arc<Balance>) {
         });
         Ok(())
     });
+    handlers.add(balance, |balance, ForceMove { process, to }, _| force(balance, process, to));
     handlers.add(balance, |balance, GetBalance, _| {
         let (config, refusal) = (&balance.node.config, balance.cluster.state().refusal.clone());
         Ok(balance.refreshed(|state, _| report::node(config, &state.balancer, refusal)))
@@ -103,4 +113,29 @@ pub(super) fn register(balance: &Arc<Balance>) {
         });
         Ok(())
     });
+}
+
+/// Leaves out only the rating of the move, and takes the place of the probe and the reservation.
+fn force(balance: &Balance, process: ProcessId, to: u32) -> Result<Moved, ApiError> {
+    let error = |code, why: &str| ApiError::new(code, format!("cannot move {process}"), why);
+    let record = balance.cluster.job(process.job).filter(|record| record.balance);
+    let record = record.ok_or_else(|| error(Code::Usage, "its job is not balanced"))?;
+    let load = balance.node.device.as_ref().and_then(|device| device.load().ok());
+    let (_, all) = load.ok_or_else(|| error(Code::NotReady, "cannot sample the load"))?;
+    let running = |pid| {
+        all.iter().find(|it| (it.job, it.pid, it.role) == (process.job, pid, 0) && it.pid > 1)
+    };
+    // Only the home splits a job.
+    let depth = if record.home == balance.node.own() { 1 } else { all.len() };
+    let lineage = std::iter::successors(running(process.pid), |it| running(it.parent));
+    let root = lineage.take(depth).last().ok_or_else(|| error(Code::NotFound, "it is not here"))?;
+    let root = ProcessId { pid: root.pid, ..process };
+    match executor::attempt(&balance.migrator, root, to, record.account.uid) {
+        Attempt::Moved(moved) => Ok(moved),
+        Attempt::Blocked(reasons) => {
+            let names: Vec<_> = reasons.iter().map(|reason| reason.name()).collect();
+            Err(error(Code::Refused, &names.join(",")))
+        }
+        Attempt::OtherCpu | Attempt::Failed => Err(error(Code::Failure, "the attempt has failed")),
+    }
 }

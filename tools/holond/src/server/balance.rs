@@ -1,8 +1,10 @@
 //! Serves `clusterctl balance`, `pin` and `unpin`.
 
-use crate::balance::requests::{GetBalance, SetPaused, SetPinned};
+use super::dispatch::root_only;
+use crate::balance::requests::{ForceMove, GetBalance, SetPaused, SetPinned};
 use crate::cluster::Cluster;
-use crate::migrate::locate;
+use crate::host::caller::Caller;
+use crate::migrate::{executor, locate};
 use crate::rpc::QUERY_TIME;
 use holon_api::request::Reply;
 use holon_api::rows::List;
@@ -31,6 +33,24 @@ pub(super) fn pause(cluster: &Arc<Cluster>, paused: bool) -> Result<Reply, ApiEr
     }
     let state = if paused { "paused" } else { "resumed" };
     Ok(Reply::Done { note: format!("load balancing is {state} on all nodes that are up") })
+}
+
+/// Has the balancer of the process's node attempt a move that it has not chosen.
+pub(super) fn force(
+    cluster: &Arc<Cluster>,
+    caller: Caller,
+    process: ProcessId,
+    to: &str,
+) -> Result<Reply, ApiError> {
+    let what = format!("cannot move {process}");
+    root_only(caller, &what)?;
+    let request = ForceMove { process, to: cluster.node.config.slot_of(to, &what)? };
+    locate::follow(cluster, process, &what, |slot| {
+        let moved = cluster.call(slot, &request, executor::TOTAL_TIME);
+        moved
+            .map(Reply::Moved)
+            .map_err(|error| error.for_user(&what, &cluster.node.config.name(slot)))
+    })
 }
 
 pub(super) fn pin(

@@ -97,6 +97,7 @@ fn answer(
         }
         Request::Explain { process } => explain(api, caller, process)?,
         Request::Balance => balance::list(&api.cluster),
+        Request::BalanceMove { process, to } => balance::force(&api.cluster, caller, process, &to)?,
         Request::BalancePause { paused } => pause_balancing(api, caller, paused)?,
         Request::Pin { process, pinned } => pin(api, caller, process, pinned)?,
         Request::Drain { node, spec, dry_run: true, .. } => {
@@ -195,6 +196,7 @@ fn needs_trusted_caller(request: &Request) -> bool {
     matches!(
         request,
         Request::Migrate { .. }
+            | Request::BalanceMove { .. }
             | Request::BalancePause { .. }
             | Request::Pin { .. }
             | Request::Drain { .. }
