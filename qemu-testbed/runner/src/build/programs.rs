@@ -11,7 +11,7 @@ use crate::place;
 use crate::process;
 
 /// The programs that are also linked statically, as `NAME-static`.
-const STATIC: &[&str] = &["tight"];
+const STATIC: &[&str] = &["family", "tight"];
 
 /// Builds what has changed, and gives each program's name and path.
 pub(crate) fn build() -> Result<Vec<(String, PathBuf)>> {

@@ -1,0 +1,672 @@
+// SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
+//
+// family ORDERS REPLIES: a member of the families of scenario/family. It makes one call for each
+// line "SERIAL READY NAME WORD..." of the named pipe ORDERS, answers "SERIAL SLOT RESULT" on the
+// named pipe REPLIES, and exits at the end of its orders. SLOT tells on which node it is then.
+//
+// Descriptors and mappings are named by their index in a table. No call blocks: one that could
+// polls first, and is made only if that gives READY, or if READY is negative.
+#define _GNU_SOURCE
+#include <dirent.h>
+#include <errno.h>
+#include <fcntl.h>
+#include <linux/futex.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <poll.h>
+#include <pthread.h>
+#include <setjmp.h>
+#include <signal.h>
+#include <spawn.h>
+#include <stdarg.h>
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/epoll.h>
+#include <sys/eventfd.h>
+#include <sys/file.h>
+#include <sys/inotify.h>
+#include <sys/ioctl.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <sys/resource.h>
+#include <sys/sendfile.h>
+#include <sys/signalfd.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <sys/timerfd.h>
+#include <sys/un.h>
+#include <sys/wait.h>
+#include <termios.h>
+#include <unistd.h>
+
+#define COUNT(array) (sizeof(array) / sizeof(*(array)))
+#define NAMES 256
+#define WORDS 12
+#define MAP_LEN (3 * 4096)
+// A result that is not a number, and is in `detail` alone.
+#define TOLD (-2)
+
+// What a member keeps across an exec.
+static struct {
+	signed char fds[NAMES];
+	int orders, replies;
+	long serial;
+	// Only real-time signals can be counted, because others merge.
+	volatile int queued, parent_deaths, broken_pipes, hangups;
+} self;
+
+static char *maps[NAMES], *program, detail[200], buffer[70000];
+static sigjmp_buf fault;
+static volatile bool may_fault;
+
+// The arguments of the current call, as words and as numbers.
+static char **word;
+static long *arg;
+
+#define FD(i) self.fds[arg[i] % NAMES]
+#define MAP(i) maps[arg[i] % NAMES]
+
+static long run(char **words, long *numbers, int ready);
+
+__attribute__((format(printf, 1, 2))) static long tell(const char *format, ...)
+{
+	size_t used = strlen(detail);
+	va_list all;
+
+	va_start(all, format);
+	vsnprintf(detail + used, sizeof(detail) - used, format, all);
+	va_end(all);
+	return TOLD;
+}
+
+static void reply(const char *result)
+{
+	int fd = open("/proc/sys/holon/slot", O_RDONLY);
+	char slot[8] = "";
+
+	if (fd >= 0 && (read(fd, slot, sizeof(slot) - 1) < 0 || close(fd)))
+		_exit(1);
+	dprintf(self.replies, "%ld %d %s\n", self.serial, atoi(slot), result);
+}
+
+static void describe(long result, char *text, size_t len)
+{
+	if (result == TOLD)
+		snprintf(text, len, "%s", detail + (*detail == ' '));
+	else if (result < 0)
+		snprintf(text, len, "%s%s", strerrorname_np(errno), detail);
+	else
+		snprintf(text, len, "%ld%s", result, detail);
+}
+
+static long digest(const char *data, long len)
+{
+	unsigned int sum = 0;
+
+	for (long i = 0; i < len; i++)
+		sum = sum * 31 + (unsigned char)data[i];
+	if (len > 0)
+		tell(" data=%x", sum);
+	return len;
+}
+
+static const char *filled(long byte, long len)
+{
+	return memset(buffer, byte, len);
+}
+
+// Gives a new descriptor the name in argument `i`.
+static long keep(int i, long fd)
+{
+	if (fd >= 0)
+		FD(i) = fd;
+	return fd < 0 ? -1 : 0;
+}
+
+static long keep_both(int failed, const int *fds)
+{
+	return failed ? -1 : keep(0, fds[0]) + keep(1, fds[1]);
+}
+
+#define CALL(name, result) static long do_##name(void) { return (result); }
+
+CALL(open, keep(0, open(word[1], arg[2], 0600)))
+CALL(openat, keep(1, openat(FD(0), word[2], arg[3], 0600)))
+CALL(unlink, unlink(word[0]))
+CALL(rename, rename(word[0], word[1]))
+CALL(mkdir, mkdir(word[0], 0700))
+CALL(rmdir, rmdir(word[0]))
+CALL(mkfifo, mkfifo(word[0], 0600))
+CALL(fchdir, fchdir(FD(0)))
+CALL(memfd, keep(0, memfd_create("family", arg[1])))
+CALL(eventfd, keep(0, eventfd(0, arg[1])))
+CALL(epoll, keep(0, epoll_create1(0)))
+CALL(timerfd, keep(0, timerfd_create(CLOCK_MONOTONIC, arg[1])))
+CALL(pidfd, keep(0, syscall(SYS_pidfd_open, arg[1], 0)))
+CALL(inotify, keep(0, inotify_init1(IN_NONBLOCK)))
+CALL(watch, inotify_add_watch(FD(0), word[1], IN_CREATE | IN_DELETE))
+CALL(dup, keep(1, fcntl(FD(0), arg[2], 0)))
+CALL(read, digest(buffer, read(FD(0), buffer, arg[1])))
+CALL(write, write(FD(0), filled(arg[2], arg[1]), arg[1]))
+CALL(pread, digest(buffer, pread(FD(0), buffer, arg[1], arg[2])))
+CALL(pwrite, pwrite(FD(0), filled(arg[3], arg[1]), arg[1], arg[2]))
+CALL(add, write(FD(0), &arg[1], sizeof(*arg)))
+CALL(seek, lseek(FD(0), arg[1], arg[2]))
+CALL(truncate, ftruncate(FD(0), arg[1]))
+CALL(allocate, fallocate(FD(0), arg[1], arg[2], arg[3]))
+CALL(fsync, fsync(FD(0)))
+CALL(chmod, fchmod(FD(0), arg[1]))
+CALL(fcntl, fcntl(FD(0), arg[1], arg[2]))
+CALL(flock, flock(FD(0), arg[1] | LOCK_NB))
+CALL(sendfile, sendfile(FD(0), FD(1), NULL, arg[2]))
+CALL(splice, splice(FD(0), NULL, FD(1), NULL, arg[2], SPLICE_F_NONBLOCK))
+CALL(poll, 0)
+CALL(shutdown, shutdown(FD(0), arg[1]))
+CALL(accept, keep(1, accept(FD(0), NULL, NULL)))
+CALL(control, ioctl(FD(0), TIOCSCTTY, 0))
+CALL(pidfd_kill, syscall(SYS_pidfd_send_signal, FD(0), arg[1], NULL, 0))
+
+CALL(load, *(volatile unsigned char *)(MAP(0) + arg[1]))
+CALL(store, (*(volatile char *)(MAP(0) + arg[1]) = arg[2], 0))
+CALL(increment, __atomic_fetch_add((unsigned int *)(MAP(0) + arg[1]), 1, __ATOMIC_SEQ_CST))
+CALL(copy_in, (memcpy(MAP(0) + arg[1], filled(arg[3], arg[2]), arg[2]), 0))
+CALL(copy_out, digest(memcpy(buffer, MAP(0) + arg[1], arg[2]), arg[2]))
+CALL(read_into, read(FD(0), MAP(1) + arg[2], arg[3]))
+CALL(write_from, write(FD(0), MAP(1) + arg[2], arg[3]))
+CALL(wake, syscall(SYS_futex, MAP(0) + arg[1], FUTEX_WAKE, 1, NULL, NULL, 0))
+CALL(msync, msync(MAP(0), MAP_LEN, MS_SYNC))
+CALL(mprotect, mprotect(MAP(0), MAP_LEN, arg[1]))
+CALL(madvise, madvise(MAP(0), MAP_LEN, arg[1]))
+
+CALL(kill, kill(arg[0], arg[1]))
+CALL(killpg, kill(-arg[0], arg[1]))
+CALL(sigqueue, sigqueue(arg[0], arg[1], (union sigval){ 0 }))
+CALL(setsid, setsid() < 0 ? -1 : 0)
+CALL(setpgid, setpgid(arg[0], arg[1]))
+CALL(prctl, prctl(arg[0], arg[1], 0, 0, 0))
+CALL(priority, syscall(SYS_getpriority, PRIO_PROCESS, arg[0]) < 0 ? -1 : 0)
+CALL(ids, tell("parent=#%d group=#%d session=#%d", getppid(), getpgrp(), getsid(0)))
+CALL(ids_of, tell("group=#%d session=#%d", getpgid(arg[0]), getsid(arg[0])))
+CALL(signals, tell("queued=%d parent-deaths=%d pipe=%d hangup=%d", self.queued,
+		   self.parent_deaths, self.broken_pipes, self.hangups))
+
+static long do_close(void)
+{
+	int fd = FD(0);
+
+	FD(0) = -1;
+	return close(fd);
+}
+
+static long do_reopen(void)
+{
+	char path[32];
+
+	sprintf(path, "/proc/self/fd/%d", FD(0));
+	return keep(1, open(path, arg[2] | O_NONBLOCK | O_NOCTTY));
+}
+
+static long do_stat(void)
+{
+	struct stat it;
+
+	if (fstat(FD(0), &it))
+		return -1;
+	return tell("mode=%o links=%ld size=%ld", it.st_mode, (long)it.st_nlink,
+		    S_ISREG(it.st_mode) ? (long)it.st_size : 0);
+}
+
+static long do_list(void)
+{
+	long len, count = 0;
+
+	if (lseek(FD(0), 0, SEEK_SET) < 0 || (len = getdents64(FD(0), buffer, 8192)) < 0)
+		return -1;
+	for (long at = 0; at < len; at += ((struct dirent64 *)(buffer + at))->d_reclen)
+		count++;
+	return count;
+}
+
+// Which of several conflicting locks a test finds is not defined, so only their existence counts.
+static long do_lock(void)
+{
+	struct flock lock = { arg[2], arg[3], arg[4], arg[5] };
+
+	if (fcntl(FD(0), arg[1], &lock))
+		return -1;
+	return (arg[1] == F_GETLK || arg[1] == F_OFD_GETLK) && lock.l_type != F_UNLCK;
+}
+
+static long do_pipe(void)
+{
+	int fds[2];
+
+	return keep_both(pipe2(fds, arg[2]), fds);
+}
+
+static long do_pair(void)
+{
+	int fds[2];
+
+	return keep_both(socketpair(AF_UNIX, arg[2], 0, fds), fds);
+}
+
+static long do_pty(void)
+{
+	int fds[2] = { posix_openpt(O_RDWR | O_NOCTTY) };
+	struct termios settings;
+
+	if (fds[0] < 0 || unlockpt(fds[0]) ||
+	    (fds[1] = ioctl(fds[0], TIOCGPTPEER, O_RDWR | O_NOCTTY)) < 0 ||
+	    tcgetattr(fds[1], &settings))
+		return -1;
+	cfmakeraw(&settings);
+	return keep_both(tcsetattr(fds[1], TCSANOW, &settings), fds);
+}
+
+static long do_signalfd(void)
+{
+	sigset_t none;
+
+	sigemptyset(&none);
+	return keep(0, signalfd(-1, &none, SFD_NONBLOCK));
+}
+
+// The address is a port on the loopback interface, "@" and an abstract name, or a path.
+static long open_socket(bool is_server)
+{
+	struct sockaddr_in inet = { AF_INET, htons(arg[1]), { htonl(INADDR_LOOPBACK) } };
+	struct sockaddr_un local = { AF_UNIX };
+	struct sockaddr *address = arg[1] ? (void *)&inet : (void *)&local;
+	socklen_t len = offsetof(struct sockaddr_un, sun_path) + strlen(word[1]);
+	int fd = socket(address->sa_family, arg[2], 0), on = 1;
+
+	snprintf(local.sun_path, sizeof(local.sun_path), "%s", word[1]);
+	if (*word[1] == '@')
+		*local.sun_path = 0;
+	if (keep(0, fd))
+		return -1;
+	if (arg[1]) {
+		len = sizeof(inet);
+		if (setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)) ||
+		    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof(on)))
+			return -1;
+	}
+	if (!is_server)
+		return connect(fd, address, len);
+	return bind(fd, address, len) ?: arg[2] == SOCK_DGRAM ? 0 : listen(fd, 64);
+}
+
+CALL(listen, open_socket(true))
+CALL(connect, open_socket(false))
+
+// A message is one byte, the sender's name for the descriptor that comes with it.
+static long pass(bool is_sender)
+{
+	_Alignas(struct cmsghdr) char control[CMSG_SPACE(sizeof(int))] = {};
+	unsigned char name = arg[1];
+	struct iovec data = { &name, 1 };
+	struct msghdr message = { NULL, 0, &data, 1, control, sizeof(control) };
+	struct cmsghdr *rights = (void *)control;
+	int fd = FD(1);
+	long len;
+
+	if (is_sender) {
+		*rights = (struct cmsghdr){ CMSG_LEN(sizeof(fd)), SOL_SOCKET, SCM_RIGHTS };
+		memcpy(CMSG_DATA(rights), &fd, sizeof(fd));
+		return sendmsg(FD(0), &message, 0);
+	}
+	len = recvmsg(FD(0), &message, arg[2]);
+	if (len > 0 && message.msg_flags & MSG_CTRUNC)
+		tell(" MSG_CTRUNC");
+	if (len > 0 && message.msg_controllen) {
+		memcpy(&fd, CMSG_DATA(rights), sizeof(fd));
+		keep(1, fd);
+		tell(" f%d", name);
+	}
+	return len;
+}
+
+CALL(send, pass(true))
+CALL(receive, pass(false))
+
+static long do_epoll_ctl(void)
+{
+	struct epoll_event event = { EPOLLIN, { .u64 = arg[1] } };
+
+	return epoll_ctl(FD(0), arg[2], FD(1), &event);
+}
+
+static long do_epoll_wait(void)
+{
+	struct epoll_event events[NAMES];
+	int count = epoll_wait(FD(0), events, NAMES, 0);
+
+	for (unsigned int name = 0; name < NAMES; name++)
+		for (int i = 0; i < count; i++)
+			if (events[i].data.u64 == name)
+				tell(" f%u=%x", name, events[i].events);
+	return count;
+}
+
+// A timer for second 1 after the boot expires as soon as it can, and this waits for that.
+static long do_arm(void)
+{
+	struct itimerspec time = { .it_value = { arg[1] } };
+	struct pollfd it = { FD(0), POLLIN };
+
+	if (timerfd_settime(it.fd, TFD_TIMER_ABSTIME, &time, NULL))
+		return -1;
+	return arg[1] == 1 ? TEMP_FAILURE_RETRY(poll(&it, 1, -1)) : 0;
+}
+
+static long do_is_armed(void)
+{
+	struct itimerspec time;
+
+	return timerfd_gettime(FD(0), &time) ?: time.it_value.tv_sec > 0;
+}
+
+static long map(int i, int fd, int flags)
+{
+	void *at = mmap(NULL, MAP_LEN, arg[i + 1], arg[i + 2] | flags, fd, 0);
+
+	if (at == MAP_FAILED)
+		return -1;
+	MAP(i) = at;
+	return 0;
+}
+
+CALL(mmap, map(1, FD(0), 0))
+CALL(anonymous, map(0, -1, MAP_ANONYMOUS))
+
+static long do_munmap(void)
+{
+	char *at = MAP(0);
+
+	MAP(0) = NULL;
+	return munmap(at, MAP_LEN);
+}
+
+static void mask(int how)
+{
+	sigset_t all;
+
+	sigfillset(&all);
+	sigprocmask(how, &all, NULL);
+}
+
+static void *idle(void *unused)
+{
+	for (;;)
+		pause();
+	return unused;
+}
+
+static long do_thread(void)
+{
+	pthread_t thread;
+
+	mask(SIG_BLOCK);
+	errno = pthread_create(&thread, NULL, idle, NULL);
+	mask(SIG_UNBLOCK);
+	return errno ? -1 : 0;
+}
+
+// Makes a new process a member with its own orders.
+static void join(const char *orders)
+{
+	char hello[32];
+
+	close(self.orders);
+	self.orders = open(orders, O_RDONLY);
+	self.queued = self.parent_deaths = self.broken_pipes = self.hangups = 0;
+	sprintf(hello, "hello %d", getpid());
+	reply(hello);
+}
+
+// The command line that continues this member, or begins one with other orders.
+static char **command(char *orders)
+{
+	static char state[2 * sizeof(self) + 1], *words[5];
+
+	for (size_t i = 0; i < sizeof(self); i++) {
+		state[2 * i] = 'a' + ((unsigned char *)&self)[i] / 16;
+		state[2 * i + 1] = 'a' + ((unsigned char *)&self)[i] % 16;
+	}
+	return memcpy(words, (char *[]){ program, orders, "-", state, NULL }, sizeof(words));
+}
+
+static long born(pid_t child)
+{
+	mask(SIG_UNBLOCK);
+	return child < 0 ? -1 : tell(" child=#%d", child);
+}
+
+static void serve(void);
+
+static long do_fork(void)
+{
+	pid_t child;
+
+	mask(SIG_BLOCK);
+	child = fork();
+	if (!child) {
+		join(word[0]);
+		serve();
+	}
+	return born(child);
+}
+
+static long do_spawn(void)
+{
+	posix_spawnattr_t how;
+	pid_t child;
+
+	posix_spawnattr_init(&how);
+	posix_spawnattr_setflags(&how, arg[1]);
+	mask(SIG_BLOCK);
+	errno = posix_spawn(&child, program, NULL, &how, command(word[0]), environ);
+	return born(errno ? -1 : child);
+}
+
+// The child makes the call in the remaining arguments before its exec.
+static long do_vfork(void)
+{
+	static signed char fds[NAMES];
+	static char *orders, result[sizeof(detail) + 32];
+	pid_t child;
+
+	memcpy(fds, self.fds, NAMES);
+	orders = word[0];
+	mask(SIG_BLOCK);
+	child = vfork();
+	if (!child) {
+		describe(run(word + 1, arg + 1, -1), result, sizeof(result));
+		execv(program, command(orders));
+		_exit(errno);
+	}
+	memcpy(self.fds, fds, NAMES);
+	*detail = 0;
+	tell(" %s", result);
+	return born(child);
+}
+
+static long do_exec(void)
+{
+	mask(SIG_BLOCK);
+	execv(program, command("-"));
+	return born(-1);
+}
+
+static long do_exit(void)
+{
+	_exit(arg[0]);
+}
+
+static long do_wait(void)
+{
+	int status;
+	pid_t child = waitpid(arg[0], &status, WNOHANG);
+
+	return child > 0 ? tell("status=%x", status) : child;
+}
+
+// Stops a child, and continues it once it has stopped.
+static long do_suspend(void)
+{
+	siginfo_t info;
+
+	if (waitid(P_PID, arg[0], &info, WEXITED | WNOHANG | WNOWAIT) || kill(arg[0], SIGSTOP) ||
+	    waitid(P_PID, arg[0], &info, WSTOPPED) || kill(arg[0], SIGCONT))
+		return -1;
+	return waitid(P_PID, arg[0], &info, WCONTINUED);
+}
+
+static long do_end(void)
+{
+	while (wait(NULL) > 0)
+		;
+	return errno == ECHILD ? 0 : -1;
+}
+
+#define IS(name, ...) { #name, do_##name, __VA_ARGS__ }
+
+static const struct call {
+	const char *name;
+	long (*make)(void);
+	// Which of the first arguments must name a descriptor (f) or a mapping (m).
+	const char *needs;
+	// What it waits for on its first descriptor.
+	short events;
+} calls[] = {
+	IS(open, ""), IS(openat, "f"), IS(reopen, "f"), IS(unlink, ""), IS(rename, ""),
+	IS(mkdir, ""), IS(rmdir, ""), IS(mkfifo, ""), IS(fchdir, "f"), IS(list, "f"),
+	IS(memfd, ""), IS(eventfd, ""), IS(epoll, ""), IS(timerfd, ""), IS(pidfd, ""),
+	IS(signalfd, ""), IS(inotify, ""), IS(watch, "f"), IS(pipe, ""), IS(pair, ""), IS(pty, ""),
+	IS(dup, "f"), IS(close, "f"), IS(stat, "f"), IS(fcntl, "f"), IS(chmod, "f"),
+	IS(read, "f", POLLIN), IS(write, "f", POLLOUT), IS(add, "f", POLLOUT),
+	IS(poll, "f", POLLIN | POLLOUT), IS(pread, "f"), IS(pwrite, "f"), IS(seek, "f"),
+	IS(truncate, "f"), IS(allocate, "f"), IS(fsync, "f"), IS(flock, "f"), IS(lock, "f"),
+	IS(sendfile, "ff", POLLOUT), IS(splice, "ff", POLLIN),
+	IS(listen, ""), IS(connect, ""), IS(accept, "f", POLLIN), IS(shutdown, "f"),
+	IS(send, "ff", POLLOUT), IS(receive, "f", POLLIN),
+	IS(epoll_ctl, "ff"), IS(epoll_wait, "f"), IS(arm, "f"), IS(is_armed, "f"),
+	IS(control, "f"), IS(pidfd_kill, "f", POLLOUT),
+	IS(mmap, "f"), IS(anonymous, ""), IS(munmap, "m"), IS(load, "m"), IS(store, "m"),
+	IS(increment, "m"), IS(copy_in, "m"), IS(copy_out, "m"), IS(wake, "m"), IS(msync, "m"),
+	IS(read_into, "fm", POLLIN), IS(write_from, "fm", POLLOUT), IS(mprotect, "m"),
+	IS(madvise, "m"),
+	IS(fork, ""), IS(spawn, ""), IS(vfork, ""), IS(exec, ""), IS(exit, ""), IS(thread, ""),
+	IS(wait, ""), IS(suspend, ""), IS(end, ""), IS(kill, ""), IS(killpg, ""), IS(sigqueue, ""),
+	IS(signals, ""), IS(setsid, ""), IS(setpgid, ""), IS(ids, ""), IS(ids_of, ""),
+	IS(prctl, ""), IS(priority, ""),
+};
+
+static long run(char **words, long *numbers, int ready)
+{
+	const struct call *call = calls;
+	int signo;
+
+	while (strcmp(call->name, *words))
+		if (++call == calls + COUNT(calls))
+			abort();
+	word = words + 1;
+	arg = numbers + 1;
+	for (int i = 0; call->needs[i]; i++)
+		if (call->needs[i] == 'f' ? FD(i) < 0 : !MAP(i))
+			return tell("void");
+	if (call->events) {
+		struct pollfd it = { FD(0), call->events | POLLRDHUP };
+
+		if (TEMP_FAILURE_RETRY(poll(&it, 1, 0)) < 0)
+			return -1;
+		tell(" ready=%d", it.revents);
+		if (ready >= 0 && it.revents != ready)
+			return tell(" unready");
+		if (!(it.revents & ~POLLRDHUP) && call->make != do_pidfd_kill &&
+		    !(fcntl(it.fd, F_GETFL) & O_NONBLOCK))
+			return tell(" would-block");
+	}
+	if (*call->needs != 'm')
+		return call->make();
+	if ((signo = sigsetjmp(fault, 0)))
+		return tell("SIG%s", sigabbrev_np(signo));
+	may_fault = true;
+	return call->make();
+}
+
+static void serve(void)
+{
+	char line[512], *words[WORDS], result[sizeof(detail) + 32];
+	long numbers[WORDS], len;
+
+	mask(SIG_UNBLOCK);
+	while ((len = read(self.orders, line, sizeof(line) - 1)) > 0) {
+		line[len] = 0;
+		for (int i = 0; i < WORDS; i++) {
+			words[i] = strtok(i ? NULL : line, " \n") ?: "";
+			numbers[i] = atol(words[i]);
+		}
+		self.serial = numbers[0];
+		*detail = 0;
+		describe(run(words + 2, numbers + 2, numbers[1]), result, sizeof(result));
+		may_fault = false;
+		reply(result);
+	}
+	_exit(len ? errno : 0);
+}
+
+static void on_signal(int signo)
+{
+	if (signo == SIGRTMIN)
+		self.queued++;
+	else if (signo == SIGRTMIN + 1)
+		self.parent_deaths++;
+	else if (signo == SIGPIPE)
+		self.broken_pipes = 1;
+	else if (signo == SIGHUP)
+		self.hangups = 1;
+	else if (may_fault)
+		siglongjmp(fault, signo);
+	else
+		signal(signo, SIG_DFL), raise(signo);
+}
+
+int main(int argc, char **argv)
+{
+	const int caught[] = { SIGRTMIN, SIGRTMIN + 1, SIGPIPE, SIGHUP, SIGBUS, SIGSEGV };
+
+	program = argv[0];
+	for (size_t i = 0; i < COUNT(caught); i++) {
+		bool is_fault = caught[i] == SIGBUS || caught[i] == SIGSEGV;
+		struct sigaction action = { .sa_handler = on_signal };
+
+		action.sa_flags = is_fault ? SA_NODEFER : SA_RESTART;
+		sigaction(caught[i], &action, NULL);
+	}
+	signal(SIGTTIN, SIG_IGN);
+	signal(SIGTTOU, SIG_IGN);
+	if (argc == 3) {
+		memset(self.fds, -1, NAMES);
+		self.orders = -1;
+		self.replies = open(argv[2], O_WRONLY);
+	} else if (argc == 4) {
+		for (size_t i = 0; i < sizeof(self); i++)
+			((char *)&self)[i] = (argv[3][2 * i] - 'a') * 16 + argv[3][2 * i + 1] - 'a';
+		for (int i = 0; i < NAMES; i++)
+			if (self.fds[i] >= 0 && fcntl(self.fds[i], F_GETFD) < 0)
+				self.fds[i] = -1;
+	} else {
+		return dprintf(2, "usage: family ORDERS REPLIES\n"), 2;
+	}
+	if (strcmp(argv[1], "-"))
+		join(argv[1]);
+	else
+		reply("0");
+	serve();
+}
