@@ -48,7 +48,11 @@ enum kpi_protected {
 	KPI_PROTECTED_REGULAR,
 	KPI_PROTECTED_FIFOS,
 };
-enum kpi_map_when { KPI_MAP_STORE, KPI_MAP_RESTARTS /* the call or store can be restarted */ };
+enum kpi_map_when {
+	KPI_MAP_STORE,
+	KPI_MAP_RESTARTS, /* the call or store can be restarted */
+	KPI_MAP_COMPLETES, /* the call cannot, but its process can return home afterwards */
+};
 
 enum kpi_lock_flags {
 	KPI_LOCK_TYPE = 3,
@@ -168,6 +172,9 @@ int kpi_fs_write_back_step(struct kpi_file *file, u64 *pass);
 bool kpi_fs_pin(struct super_block *sb);
 void kpi_fs_unpin(struct super_block *sb);
 void *kpi_fs_open_of(struct kpi_file *file); /* NULL unless it is on holonfs */
+struct kpi_file *kpi_fs_proxy_of(struct kpi_file *file); /* NULL unless it is shared; no reference */
+int kpi_fs_lock_position(struct kpi_file *file);
+void kpi_fs_unlock_position(struct kpi_file *file, bool is_shared);
 int kpi_fs_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);
 bool kpi_fs_emit(struct dir_context *to, const u8 *name, size_t len, u64 ino, s64 pos, u32 kind);
 
@@ -202,6 +209,7 @@ void kapi_inode_write_pages(void *node, struct kpi_page_run *runs, size_t count,
 void kapi_open_drop(void *open);
 void kapi_open_drop_one_way(void *open); /* does not wait for the home */
 bool kapi_open_is_confined(void *open);
+struct kpi_file *kapi_open_proxy(void *open); /* NULL unless it is shared; no reference */
 s64 kapi_open_call(void *open, const struct kpi_op *op);
 s64 kapi_open_read(void *open, s64 pos, struct kpi_iter *to, u32 flags);
 s64 kapi_open_write(void *open, s64 *pos, struct kpi_iter *from, u32 flags);

@@ -83,6 +83,8 @@ s64 kpi_socket_step(struct kpi_file *f, const struct kpi_caller *caller,
 		    struct kpi_socket_call *call);
 /* SO_SNDTIMEO or SO_RCVTIMEO, or -1 if there is none. */
 s64 kpi_socket_timeout_ms(struct kpi_file *f, bool of_send);
+/* The address of the file of a Unix socket's peer, for comparison only, or 0. */
+size_t kpi_socket_peer_identity(struct kpi_file *f);
 void kpi_socket_step_fini(void);
 
 /* --- leased TCP connections (net/socket_stream.c); kapi::net::stream describes them --- */

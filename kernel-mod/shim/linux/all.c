@@ -54,6 +54,7 @@
 #include "fs/client_file.c"
 #include "fs/client_page.c"
 #include "fs/client_rename.c"
+#include "fs/client_shared.c"
 #include "fs/client_super.c"
 #include "fs/client_watch.c"
 #include "fs/client_writeback.c"

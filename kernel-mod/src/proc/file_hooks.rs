@@ -2,7 +2,11 @@
 
 use alloc::vec::Vec;
 
-use kapi::{alloc::copied_vec, task::Task, Errno, Result};
+use kapi::{
+    alloc::{collected, copied_vec},
+    task::{syscall_guard, Task},
+    Errno, Result,
+};
 use netproto::{
     msg::{
         file::{Op, Request, Terminal},
@@ -14,12 +18,13 @@ use sched_migrate::guard::relatives::Membership;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
-    guard::{groups, kernel_files, kill::Signal, relatives},
+    guard::{groups, kernel_files, kill::Signal, relatives, root_of},
     migrate::homeward::{self, ReturnReason},
     terminal::{origin, Proxy},
 };
 use crate::{
     fs::{Contested, MigrationHooks},
+    job,
     remote_fd::{reply_from_worker, ProcessHooks, TerminalId},
 };
 
@@ -32,8 +37,17 @@ pub(super) fn register() -> Result {
         terminal_release: |id, close| proxy(id).release(close),
     };
     let migration = MigrationHooks {
-        migrate_caller: homeward::request_return,
-        migrate_mappers: |job, file| homeward::start_returns(job, file),
+        migrate_caller: |file| match syscall_guard::is_guarded() {
+            true => homeward::request_return(OfCallersTree(file)),
+            false => homeward::request_return(file),
+        },
+        migrate_mappers: |job, file| {
+            let is_balanced = job::lock()?.jobs.get(job)?.balance;
+            match is_balanced {
+                true => homeward::start_returns(job, &OfMappersTrees(file)),
+                false => homeward::start_returns(job, &file),
+            }
+        },
         resolved: homeward::forget,
     };
     process.register()?;
@@ -104,5 +118,53 @@ impl ReturnReason for Contested {
 
     fn report(&self, process: GlobalPid, migrates: bool) {
         self.report_outcome(process, migrates);
+    }
+}
+
+/// A contested file in a balanced job, whose trees return only as a whole. The caller waits for
+/// its own, and the others are started as [`OfMappersTrees`].
+struct OfCallersTree(Contested);
+
+impl ReturnReason for OfCallersTree {
+    fn key(&self) -> u64 {
+        self.0.key()
+    }
+
+    fn processes(&self) -> Result<Vec<Task>> {
+        collected([Task::current().and_then(root_of).map(|(root, _)| root)])
+    }
+
+    fn takes_whole_tree(&self) -> bool {
+        true
+    }
+
+    fn is_patient(&self) -> bool {
+        true
+    }
+
+    fn is_certain(&self) -> bool {
+        self.0.is_certain()
+    }
+
+    fn report(&self, process: GlobalPid, migrates: bool) {
+        self.0.report(process, migrates);
+    }
+}
+
+struct OfMappersTrees(Contested);
+
+impl ReturnReason for OfMappersTrees {
+    fn processes(&self) -> Result<Vec<Task>> {
+        // A mapper that has exited since has no tree.
+        let roots = self.0.mappers()?.into_iter().flat_map(root_of);
+        collected(roots.map(|(root, _)| Ok(root)))
+    }
+
+    fn is_certain(&self) -> bool {
+        self.0.is_certain()
+    }
+
+    fn report(&self, process: GlobalPid, migrates: bool) {
+        self.0.report(process, migrates);
     }
 }

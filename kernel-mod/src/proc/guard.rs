@@ -77,7 +77,7 @@ impl Hook for Guard {
     }
 
     fn returns_for_socket(&self) -> bool {
-        matches!(hold_in_progress((Cause::Network, Otherwise::Runs), None), Action::Restart)
+        matches!(hold_in_progress((Cause::Network, Otherwise::Fails), None), Action::Restart)
     }
 }
 

@@ -1,7 +1,11 @@
 //! The client side: a reference to a remote file, with its cached poll state and status flags.
 
 use alloc::sync::{Arc, Weak};
-use core::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use core::{
+    cell::Cell,
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
+    time::Duration,
+};
 
 use kapi::{
     alloc::shared,
@@ -32,6 +36,7 @@ use super::{
     calls::{self, Pending, ReplyData, RequestArgs, WaitPolicy},
     close_burst, counters,
     hooks::TerminalId,
+    in_flight::Location,
     state::{files, FILES},
     stream_proxy::Endpoint,
 };
@@ -41,11 +46,15 @@ use crate::net::session::Session;
 pub(crate) const NONBLOCK_CHANGED: u32 = 1 << 31;
 
 const AF_UNIX: u32 = 1;
+const SOCK_STREAM: u32 = 1;
 const SOCK_DGRAM: u32 = 2;
 /// `EPOLLERR` and `EPOLLHUP`.
 const DEAD: u32 = 0x0018;
 /// The bits of a poll mask that are events, as opposed to the flags of an epoll entry.
 const EVENTS: u32 = 0x27ff;
+
+/// How long a transfer waits before it is sent again to a holder whose queue was full.
+const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Identifies a client by its holder's slot, its file and its own address, because a file can
 /// have several proxies on one node.
@@ -83,6 +92,17 @@ impl Clients {
 
     fn for_each(&self, call: impl Fn(&Client)) {
         self.for_range((0, FileId(0), 0), |_| true, call);
+    }
+
+    /// Whether this node has an open proxy for a file, and is not handing that to another node.
+    pub(super) fn is_staying(&self, (holder, id): Location) -> bool {
+        let is_staying = Cell::new(false);
+        let is_it = |(slot, file, _)| slot == holder.get() && file == id;
+        self.for_range((holder.get(), id, 0), is_it, |client| {
+            let state = client.state.lock();
+            is_staying.set(!state.expects_user && !state.lost);
+        });
+        is_staying.get()
     }
 
     /// Handles the event that a file has become ready. Runs on the driver thread.
@@ -201,6 +221,10 @@ impl Client {
         }
     }
 
+    pub(super) fn location(&self) -> Location {
+        (self.session.slot, self.file)
+    }
+
     fn key(&self) -> Key {
         (self.session.slot.get(), self.file, core::ptr::from_ref(self).addr())
     }
@@ -290,17 +314,24 @@ impl Client {
         data: &[u8],
         mode: WaitPolicy,
     ) -> Result<ReplyData> {
-        if self.is_lost() {
-            return Err(Errno::EIO);
-        }
-        match files()?.calls.call(request, data, mode) {
-            // The holder no longer has our reference.
-            Err(Errno::ESTALE) => {
-                self.mark_lost();
-                Err(Errno::EIO)
+        let is_transfer = matches!(request.op, Op::READ | Op::WRITE | Op::SOCKET)
+            && (self.is_pipe() || matches!(self.info.kind, Kind::Socket | Kind::Terminal))
+            && matches!(mode, WaitPolicy::Interruptible);
+        while !self.is_lost() {
+            match files()?.calls.call(request, data, mode) {
+                // The holder no longer has our reference.
+                Err(Errno::ESTALE) => self.mark_lost(),
+                // So many requests wait for the file that this one would have to wait too.
+                Err(Errno::EBUSY) if is_transfer && request.flags.has(Flags::NOWAIT) => {
+                    return Err(Errno::EAGAIN)
+                }
+                Err(Errno::EBUSY) if is_transfer => {
+                    files()?.retry_sleep.wait(Mode::Interruptible, Some(BUSY_PAUSE), || false)?;
+                }
+                result => return result,
             }
-            result => result,
         }
+        Err(Errno::EIO)
     }
 
     pub(super) fn terminal(&self) -> Option<TerminalId> {
@@ -309,6 +340,10 @@ impl Client {
 
     pub(super) fn is_seekable(&self) -> bool {
         matches!(self.info.kind, Kind::Regular | Kind::Deleted)
+    }
+
+    pub(super) fn is_stream_socket(&self) -> bool {
+        self.info.kind == Kind::Socket && self.info.rdev & 0xffff == SOCK_STREAM
     }
 
     pub(super) fn is_pipe(&self) -> bool {
@@ -460,6 +495,7 @@ impl Drop for Client {
     fn drop(&mut self) {
         if let Some(files) = FILES.get() {
             files.clients.0.lock().remove(self.key());
+            files.in_flight.forget(self.location());
         }
         let may_have_moved = self.info.kind == Kind::Socket && *self.is_shared.get_mut();
         match self.is_lost() || self.endpoint.close() {

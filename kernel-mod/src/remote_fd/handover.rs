@@ -10,6 +10,7 @@ use kapi::{
         io::Kind,
         proxy,
     },
+    fs::client,
     wait::Mode,
     Errno, Result,
 };
@@ -67,13 +68,21 @@ impl Drop for ExportedFile {
 
 /// Makes an open file available to other nodes. An open file keeps its ID while it is served.
 /// `EOPNOTSUPP` if its type cannot be served.
+///
+/// For a regular file of holonfs, this is the home's open file. A proxy for this node's could be
+/// neither mapped nor locked, not even at home.
 pub(crate) fn export_file(file: &FileRef) -> Result<ExportedFile> {
+    let file = if client::regular_of(file).is_some() { client::share(file)? } else { file };
     let info = file.describe();
     if let Some(operations) = proxy::operations_of(file) {
         operations.mark_shared();
         let (slot, id) = operations.location();
+        let (holder, id) = (slot_of(slot)?, FileId(id));
+        if operations.kind() == Kind::Socket {
+            files()?.in_flight.give_up((holder, id))?;
+        }
         let reference = Reference::Remote { _file: file.clone() };
-        return Ok(ExportedFile { holder: slot_of(slot)?, file: FileId(id), reference });
+        return Ok(ExportedFile { holder, file: id, reference });
     }
     if !info.can_serve || info.kind == Kind::Remote {
         return Err(Errno::EOPNOTSUPP);

@@ -18,6 +18,7 @@ mod counters;
 mod dispatch;
 mod handover;
 mod hooks;
+mod in_flight;
 mod ioctl;
 mod proxy_file;
 mod request;
@@ -70,6 +71,7 @@ fn load() -> Result {
             table: table::ServedFiles::new()?,
             calls: calls::Calls::new()?,
             clients: client::Clients::new()?,
+            in_flight: in_flight::InFlight::new()?,
             exports: ioctl::Exports::new()?,
             sockets: &socket::OPS,
             _counters: counters::table()?,

@@ -1,6 +1,7 @@
 //! Sockets as remote files. The [`proxy`] turns each operation into a request, and the node that
 //! has the socket attempts it in [`serve`]. `docs/internals/remote-files.md` describes the design.
 
+mod outgoing;
 pub(super) mod proxy;
 mod rights;
 mod serve;

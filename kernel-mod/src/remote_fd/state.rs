@@ -5,14 +5,15 @@ use alloc::sync::Arc;
 use kapi::{fd::io::WatchWorkers, workqueue::WorkQueue, Errno, Global, Result, WaitQueue};
 
 use super::{
-    calls::Calls, client::Clients, hooks::SocketOps, ioctl::Exports, served_file::ServedFile,
-    table::ServedFiles,
+    calls::Calls, client::Clients, hooks::SocketOps, in_flight::InFlight, ioctl::Exports,
+    served_file::ServedFile, table::ServedFiles,
 };
 
 pub(super) struct Files {
     pub(super) table: ServedFiles,
     pub(super) calls: Calls,
     pub(super) clients: Clients,
+    pub(super) in_flight: InFlight,
     pub(super) exports: Exports,
     pub(super) sockets: &'static SocketOps,
     pub(super) _counters: kapi::sysctl::Table,

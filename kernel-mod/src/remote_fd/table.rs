@@ -180,6 +180,13 @@ impl ServedFiles {
         self.inner.lock().by_id.get(id.0).is_some_and(|entry| entry.refs == [(slot, 1)])
     }
 
+    /// The file with this identity, and its ID.
+    pub(super) fn find(&self, identity: usize) -> Option<(FileId, Arc<ServedFile>)> {
+        let inner = self.inner.lock();
+        let id = *inner.by_file.get(identity)?;
+        Some((FileId(id), Arc::clone(&inner.by_id.get(id)?.served)))
+    }
+
     pub(super) fn get(&self, id: u64) -> Option<Arc<ServedFile>> {
         self.inner.lock().by_id.get(id).map(|entry| Arc::clone(&entry.served))
     }

@@ -15,6 +15,7 @@ use kapi::{
         io::{At, Kind},
         proxy,
     },
+    fs::client,
     thread, uaccess,
     wait::Mode,
     Errno, Result,
@@ -48,7 +49,7 @@ pub(crate) struct End {
 impl End {
     /// A descriptor of the caller, with the address of its offset or 0.
     pub(crate) fn new(fd: u32, offset_at: u64) -> Result<Self> {
-        let file = FileRef::of_fd(fd as i32)?;
+        let file = client::resolve_fd(fd as i32)?;
         let kind = proxy::operations_of(&file).map_or_else(|| file.describe().kind, |it| it.kind());
         Ok(Self { file, kind, offset_at, at: At::Position, is_nonblocking: false })
     }

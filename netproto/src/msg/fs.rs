@@ -9,7 +9,7 @@ mod op;
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-pub use op::{close, lock, map, open, protected, sync, transfer, watch, Op};
+pub use op::{close, export, lock, map, open, protected, sync, transfer, watch, Op};
 
 use super::{exact, split};
 use crate::error::DecodeError;

@@ -74,6 +74,9 @@ impl Action {
     pub const FLUSH: Self = Self(13);
     /// Arguments: the mode, owner and group of its inode. -1 leaves one unchanged.
     pub const SET_ATTRIBUTES: Self = Self(14);
+    /// The reply's data is the little-endian file ID of a Unix socket's peer, if one proxy on the
+    /// requesting node is that socket's only user. Otherwise, and in release 0.3.0, this fails.
+    pub const LOCAL_PEER: Self = Self(15);
 }
 
 /// The fixed part of a request or reply. A reply uses only `flags`.

@@ -3,7 +3,7 @@ files/cases.py."""
 import sys
 
 from runner import case, main
-from stage import IS_DEBUG, Actor, Stage, eventually, job, sh
+from stage import IS_DEBUG, Actor, Stage, eventually, sh
 
 HELPERS = """
 import select, threading, time
@@ -166,19 +166,22 @@ def messages_name_their_sender(s: Stage) -> None:
 @case
 def proxy_works_outside_its_job(s: Stage) -> None:
     begin(s)
-    connect_unix(s)
-    s.far("a, b = socketpair(type=SOCK_DGRAM); c, d = socketpair()")
-    s.far("send_fds(unix, [b'.'], [b.fileno()]), send_fds(a, [b'abc'], [d.fileno()])", (1, 3))
+    s.home("server = listener('sock', AF_UNIX)")
+    far = unbalanced("node2") if s.is_spread else s.far
+    far(HELPERS + f"unix = connected('{s.dir}/sock', AF_UNIX)")
+    s.home("unix, _ = server.accept()")
+    far("a, b = socketpair(type=SOCK_DGRAM); c, d = socketpair()")
+    far("send_fds(unix, [b'.'], [b.fileno()]), send_fds(a, [b'abc'], [d.fileno()])", (1, 3))
     s.home("b = socket(AF_UNIX, SOCK_DGRAM, 0, *recv_fds(unix, 1, 1)[1])")
     s.home("is_proxy(b), b.getsockopt(SOL_SOCKET, SO_TYPE), fcntl.ioctl(b, 0x541B, bytes(4))[0]",
            (s.is_spread, 2, 3))
     s.home("d = socket(fileno=recv_fds(b, 9, 1)[1][0])")
     s.home("d.getsockopt(SOL_SOCKET, SO_TYPE), b.send(b'back')", (1, 4))
-    s.far("a.recv(9)", b"back")
+    far("a.recv(9)", b"back")
     s.home("b.sendto(b'.', 'missing')", "EACCES" if s.is_spread else "ENOENT")
     if not s.is_spread:
         return
-    actor = unbalanced("node2")
+    actor = far
     actor("unix = socket(AF_UNIX)")
     actor("""if not (child := os.fork()):
  os.unshare(os.CLONE_NEWUSER | os.CLONE_NEWPID)
@@ -460,6 +463,7 @@ def unix_paths_and_descriptors(s: Stage) -> None:
         receiver("data, (got,), flags, _ = recv_fds(unix, 9, 2)")
         receiver("data, flags, os.write(got, b'through'), os.close(got)", (b"pipe", 0, 7, None))
         sender("os.read(source, 9), os.read(source, 9), os.close(source)", (b"through", b"", None))
+    s.comes_back(s.far)
     s.far("udp = socket(type=SOCK_DGRAM | SOCK_NONBLOCK)")
     s.far("_ = send_fds(unix, [b'.'], [udp.fileno()])")
     s.home("got, = recv_fds(unix, 1, 1)[1]")
@@ -482,9 +486,8 @@ def sockets_in_flight_end_with_their_job(s: Stage) -> None:
         return
     served = "cat /proc/sys/holon/files/served"
     begin(s)
-    before, other = int(sh(served)), job("node2")
+    before, other = int(sh(served)), unbalanced("node2")
     other(HELPERS + "os.chdir('/')")
-    other.move("node2")
     other("server = listener(b'\\0cycle', AF_UNIX); a = connected(b'\\0cycle', AF_UNIX)")
     other("b, (c, d) = server.accept()[0], socketpair()")
     other("send_fds(a, [b'.'], [d.fileno()]), send_fds(c, [b'.'], [b.fileno()])", (1, 1))

@@ -89,7 +89,7 @@ calls! {
         close_range = 436, dup = 32, dup2 = 33, dup3 = 292, pipe = 22, pipe2 = 293, fstat = 5,
         fsync = 74, fdatasync = 75, sync_file_range = 277, fadvise64 = 221, readahead = 187,
         getdents = 78, getdents64 = 217, getcwd = 79, fchdir = 81, poll = 7, ppoll = 271,
-        select = 23, pselect6 = 270, write = 1, pwritev2 = 328, read = 0, readv = 19, preadv2 = 327,
+        select = 23, pselect6 = 270, write = 1, read = 0, readv = 19,
     }
     // Objects that move with the tree that has created them.
     Local => {
@@ -125,7 +125,7 @@ calls! {
         ioctl = 16, fcntl = 72, flock = 73, ftruncate = 77, fallocate = 285, fchmod = 91,
         fchown = 93, fgetxattr = 193, flistxattr = 196, fsetxattr = 190, fremovexattr = 199,
         statfs = 137, fstatfs = 138, inotify_add_watch = 254, inotify_rm_watch = 255,
-        copy_file_range = 326, writev = 20, sendfile = 40,
+        copy_file_range = 326, writev = 20, sendfile = 40, preadv2 = 327, pwritev2 = 328,
     }
     // For futexes in memory that stays at home, see `uncached`.
     Local => {

@@ -80,7 +80,8 @@ pub struct Descriptor {
 }
 
 pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict {
-    let [first, second, third, _, fifth, _] = args.map(int);
+    const RWF_NOWAIT: u32 = 8;
+    let [first, second, third, _, fifth, sixth] = args.map(int);
     let is_regular = |fd| caller.file(fd) == FileClass::RemoteRegular;
     let is_pipe = |fd| is_remote(caller.file(fd)) && type_of(fd, caller) == Some(FileType::Pipe);
     match call {
@@ -101,6 +102,13 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         Call::copy_file_range if is_regular(first) || is_regular(third) => {
             forward(Request::CopyRange)
         }
+        Call::preadv2 | Call::pwritev2 if sixth & RWF_NOWAIT != 0 => {
+            match (caller.file(first), type_of(first, caller)) {
+                (FileClass::Local, _) | (_, Some(FileType::Socket)) => Local,
+                _ => unsupported(caller),
+            }
+        }
+        Call::preadv2 | Call::pwritev2 => Local,
         Call::tee => unless_remote(&[first, second], caller),
         Call::vmsplice => unless_remote(&[first], caller),
         Call::mmap if is_regular(fifth) && can_be_uncached(args) => forward(Request::MapShared),

@@ -17,7 +17,10 @@ pub use crate::raw::kpi_content as Content;
 pub use crate::raw::kpi_page_run as PageRun;
 use crate::{
     errno::{Errno, Result},
-    fd::{file_ref::FileRef, proxy::Buffers},
+    fd::{
+        file_ref::{FileRef, KIND_REGULAR},
+        proxy::Buffers,
+    },
     lock_class,
     mm::uncached::UncachedOps,
     raw,
@@ -33,12 +36,12 @@ pub mod numbers {
     pub use crate::raw::{
         KPI_ATTR_ACL, KPI_ATTR_FOREIGN, KPI_ATTR_MEMORY, KPI_ATTR_NOEXEC, KPI_ATTR_NOSYMFOLLOW,
         KPI_ATTR_READABLE, KPI_LOCK_OF_OPEN, KPI_LOCK_TEST, KPI_LOCK_TYPE, KPI_LOCK_WAIT,
-        KPI_LOCK_WHOLE, KPI_MAP_RESTARTS, KPI_OPEN_ASKS_CONFINEMENT, KPI_OPEN_EXEC, KPI_OPEN_LATE,
-        KPI_OPEN_PLAIN, KPI_OPEN_STREAM, KPI_OP_ACCESS, KPI_OP_ADOPT, KPI_OP_ALLOCATE,
-        KPI_OP_CHMOD, KPI_OP_CHOWN, KPI_OP_CREATE, KPI_OP_FLUSH, KPI_OP_GET_XATTR, KPI_OP_HAS_LOCK,
-        KPI_OP_LINK, KPI_OP_LOCK, KPI_OP_MAKE, KPI_OP_MAP, KPI_OP_OPEN, KPI_OP_PROTECTED,
-        KPI_OP_READLINK, KPI_OP_REMOVE, KPI_OP_REMOVE_XATTR, KPI_OP_RENAME, KPI_OP_SEEK,
-        KPI_OP_SET_XATTR, KPI_OP_STATFS, KPI_OP_SYMLINK, KPI_OP_SYNC, KPI_OP_SYNC_ALL,
+        KPI_LOCK_WHOLE, KPI_MAP_COMPLETES, KPI_MAP_RESTARTS, KPI_OPEN_ASKS_CONFINEMENT,
+        KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_PLAIN, KPI_OPEN_STREAM, KPI_OP_ACCESS, KPI_OP_ADOPT,
+        KPI_OP_ALLOCATE, KPI_OP_CHMOD, KPI_OP_CHOWN, KPI_OP_CREATE, KPI_OP_FLUSH, KPI_OP_GET_XATTR,
+        KPI_OP_HAS_LOCK, KPI_OP_LINK, KPI_OP_LOCK, KPI_OP_MAKE, KPI_OP_MAP, KPI_OP_OPEN,
+        KPI_OP_PROTECTED, KPI_OP_READLINK, KPI_OP_REMOVE, KPI_OP_REMOVE_XATTR, KPI_OP_RENAME,
+        KPI_OP_SEEK, KPI_OP_SET_XATTR, KPI_OP_STATFS, KPI_OP_SYMLINK, KPI_OP_SYNC, KPI_OP_SYNC_ALL,
         KPI_OP_TRUNCATE, KPI_OP_UTIMES, KPI_OP_WATCH, KPI_PROTECTED_FIFOS, KPI_PROTECTED_REGULAR,
         KPI_PROTECTED_SYMLINKS, KPI_SYNC_DATA, KPI_SYNC_FS, KPI_TRANSFER_APPEND,
         KPI_TRANSFER_PAGES, KPI_TRANSFER_SYNC, KPI_WATCH_ADD, KPI_WATCH_NARROW,
@@ -170,6 +173,13 @@ pub trait FileOps: Send + Sync {
     fn list(&self, position: i64, to: &mut Entries<'_>) -> Result<i64>;
     /// Exports it as a remote file, and returns the ID with which any node can adopt it.
     fn export(&self) -> Result<u64>;
+    /// The slot of its home.
+    fn home(&self) -> u32;
+    /// Gives the position and the status flags of `file`, which is this one, to the home's open
+    /// file, and sets [`Self::proxy`]. The caller holds the lock of the position.
+    fn share(&self, file: &FileRef) -> Result;
+    /// The proxy for the home's open file, once it has been shared.
+    fn proxy(&self) -> Option<&FileRef>;
     /// The processes with a shared writable mapping of its file, if no other node writes to it.
     fn exclusive_mappers(&self) -> Result<Vec<Task>>;
     /// How many open files at home can write to its file.
@@ -397,6 +407,36 @@ pub fn open_of(file: &FileRef) -> Option<&dyn FileOps> {
     let open = unsafe { raw::kpi_fs_open_of(file.as_raw()) };
     // SAFETY: the pointer was stored at the open, and lives as long as the file.
     (!open.is_null()).then(|| unsafe { entry::open(open) })
+}
+
+/// Like [`open_of`], for a regular file only.
+pub fn regular_of(file: &FileRef) -> Option<&dyn FileOps> {
+    open_of(file).filter(|_| file.info().kind == KIND_REGULAR)
+}
+
+/// If a file of holonfs has been [shared](share), the proxy that has its position and its flags.
+pub fn proxy_of(file: &FileRef) -> Option<&FileRef> {
+    // SAFETY: a live file.
+    let is_shared = !unsafe { raw::kpi_fs_proxy_of(file.as_raw()) }.is_null();
+    open_of(file).filter(|_| is_shared)?.proxy()
+}
+
+/// Makes a regular file of holonfs use the position of the home's open file from now on, so that
+/// processes on other nodes can use that too. Returns the proxy for it.
+pub fn share(file: &FileRef) -> Result<&FileRef> {
+    let open = regular_of(file).ok_or(Errno::EINVAL)?;
+    // SAFETY: a live file.
+    Errno::check(unsafe { raw::kpi_fs_lock_position(file.as_raw()) })?;
+    let result = if proxy_of(file).is_none() { open.share(file) } else { Ok(()) };
+    // SAFETY: this task has taken the lock above.
+    unsafe { raw::kpi_fs_unlock_position(file.as_raw(), result.is_ok()) };
+    result.and_then(|()| open.proxy().ok_or(Errno::EIO))
+}
+
+/// The file that has the position and the flags of a descriptor of the caller.
+pub fn resolve_fd(fd: i32) -> Result<FileRef> {
+    let file = FileRef::of_fd(fd)?;
+    Ok(proxy_of(&file).cloned().unwrap_or(file))
 }
 
 /// Opens a file that [`FileOps::export`] has exported, in the mount with this root.

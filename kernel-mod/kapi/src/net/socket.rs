@@ -161,6 +161,12 @@ impl Call<'_> {
 }
 
 impl FileRef {
+    /// The [identity](Self::identity) of a Unix socket's peer, once that has been accepted.
+    pub fn peer_identity(&self) -> Option<usize> {
+        // SAFETY: a live file.
+        Some(unsafe { raw::kpi_socket_peer_identity(self.as_raw()) }).filter(|it| *it != 0)
+    }
+
     /// A socket's `SO_SNDTIMEO` or `SO_RCVTIMEO`, if it has one.
     pub fn socket_timeout_ms(&self, of_send: bool) -> Option<u64> {
         // SAFETY: a live file.

@@ -354,10 +354,22 @@ extern "C" fn kapi_syscall_open_at_home() -> i32 {
     HOOK.get().filter(|_| !poisoned()).map_or(Errno::EIO, |hook| hook.open_at_home()).code()
 }
 
+/// Has a process of a balanced job return home for its current call on a socket. If this is true,
+/// the call must end with `ERESTARTNOINTR`.
+pub fn returns_for_socket() -> bool {
+    HOOK.get().filter(|_| !poisoned() && is_guarded()).is_some_and(|it| it.returns_for_socket())
+}
+
+/// The result of a call on a file that has met a limit of this node, and has had no effect. A
+/// process of a balanced job repeats it at home, and any other gets `error`.
+pub fn at_limit(error: Errno) -> Errno {
+    let hook = HOOK.get().filter(|_| !poisoned() && is_guarded());
+    hook.map(|it| it.open_at_home()).filter(|it| *it == Errno::ERESTARTNOINTR).unwrap_or(error)
+}
+
 #[no_mangle]
 extern "C" fn kapi_syscall_socket_limit(error: i32) -> i32 {
-    let hook = HOOK.get().filter(|_| !poisoned() && is_guarded());
-    match hook.is_some_and(|hook| hook.returns_for_socket()) {
+    match returns_for_socket() {
         true => Errno::ERESTARTNOINTR.code(),
         false => error,
     }

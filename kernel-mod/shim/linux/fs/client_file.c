@@ -181,8 +181,12 @@ int holonfs_await_closes(struct super_block *sb)
 static ssize_t holonfs_read_iter(struct kiocb *iocb, struct iov_iter *to)
 {
 	struct inode *inode = file_inode(iocb->ki_filp);
-	s64 rc, lease = holonfs_lease(inode, true);
+	struct file *proxy = holonfs_proxy_for(iocb);
+	s64 rc, lease;
 
+	if (proxy)
+		return holonfs_write_back(inode) ?: holon_proxy_disk_io(proxy, to, -1);
+	lease = holonfs_lease(inode, true);
 	if (lease < 0)
 		return lease;
 	if (lease && !holonfs_drop_old_pages(inode)) {
@@ -227,8 +231,13 @@ static ssize_t holonfs_write(struct kiocb *iocb, struct iov_iter *from)
 static ssize_t holonfs_write_iter(struct kiocb *iocb, struct iov_iter *from)
 {
 	struct inode *inode = file_inode(iocb->ki_filp);
-	ssize_t rc = inode_lock_killable(inode);
+	struct file *proxy = holonfs_proxy_for(iocb);
+	ssize_t rc;
 
+	/* No page of a file that is shared for writing can become dirty. */
+	if (proxy)
+		return holonfs_shared_write(proxy, iocb, from);
+	rc = inode_lock_killable(inode);
 	if (rc)
 		return rc;
 	rc = holonfs_write(iocb, from);
@@ -239,8 +248,11 @@ static ssize_t holonfs_write_iter(struct kiocb *iocb, struct iov_iter *from)
 static loff_t holonfs_llseek(struct file *file, loff_t offset, int whence)
 {
 	struct kpi_op op = { .code = KPI_OP_SEEK, .flags = whence, .args = { offset } };
+	struct file *proxy = (struct file *)kpi_fs_proxy_of((struct kpi_file *)file);
 	struct inode *inode = file_inode(file);
 
+	if (proxy)
+		return vfs_llseek(proxy, offset, whence);
 	if (whence == SEEK_END && S_ISREG(inode->i_mode))
 		return holonfs_refresh(inode) ?: generic_file_llseek(file, offset, whence);
 	if (whence == SEEK_SET || whence == SEEK_CUR)

@@ -334,6 +334,9 @@ static vm_fault_t holonfs_page_mkwrite(struct vm_fault *vmf)
 		result = filemap_page_mkwrite(vmf);
 	else if (rc == -ERESTARTNOINTR)
 		result = VM_FAULT_NOPAGE;
+	/* A system call fails with EFAULT now, and is repeated at home. */
+	else if (rc == -ENODEV && !holonfs_is_user_store() && kpi_syscall_guarded())
+		result = holon_uncached_defer(vmf, false);
 	if (result & VM_FAULT_LOCKED)
 		folio_clear_checked(page_folio(vmf->page));
 	inode_unlock_shared(inode);
@@ -366,16 +369,18 @@ static const struct vm_operations_struct holonfs_shared_ops = {
 };
 
 /* MAP_FIXED has unmapped its range by now, and another thread could get it before the restart. */
-static bool holonfs_can_restart(void)
+static enum kpi_map_when holonfs_mmap_when(void)
 {
 	struct pt_regs *regs = current_pt_regs();
 	unsigned long args[6];
 
 	if ((current->flags & (PF_KTHREAD | PF_USER_WORKER)) || in_compat_syscall() ||
 	    syscall_get_nr(current, regs) != __NR_mmap)
-		return false;
+		return KPI_MAP_STORE;
 	syscall_get_arguments(current, regs, args);
-	return !(args[3] & MAP_FIXED);
+	if (!(args[3] & MAP_FIXED))
+		return KPI_MAP_RESTARTS;
+	return kpi_syscall_guarded() ? KPI_MAP_COMPLETES : KPI_MAP_STORE;
 }
 
 /* The futex calls on an uncached mapping rely on the system call guard. */
@@ -409,8 +414,7 @@ int holonfs_mmap(struct file *file, struct vm_area_struct *vma)
 	}
 	/* A restore maps its files in exec, while the source may still store. It asks later. */
 	if (is_shared && (vma->vm_flags & VM_WRITE) && !current->in_execve)
-		rc = holonfs_may_store(file,
-				       holonfs_can_restart() ? KPI_MAP_RESTARTS : KPI_MAP_STORE);
+		rc = holonfs_may_store(file, holonfs_mmap_when());
 	else if ((vma->vm_flags & (VM_MAYSHARE | VM_WRITE)) == VM_MAYSHARE)
 		rc = kapi_file_maps_read_only((struct kpi_file *)file);
 	vma->vm_ops = is_shared ? &holonfs_shared_ops : &holonfs_private_ops;

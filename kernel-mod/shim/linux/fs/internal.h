@@ -20,6 +20,8 @@
 /* The pages in one message, and the readahead window. */
 #define HOLONFS_CHUNK_PAGES 15
 #define HOLONFS_READAHEAD_PAGES (4 * HOLONFS_CHUNK_PAGES)
+/* The position of a shared open file; see client_shared.c. No program has a use for this offset. */
+#define HOLONFS_SHARED_POS 0x7edcba9876543211LL
 
 struct holonfs_super {
 	struct super_block *sb;
@@ -119,6 +121,8 @@ int holonfs_writepages(struct address_space *mapping, struct writeback_control *
 int holonfs_write_back(struct inode *inode);
 int holonfs_flush_for_change(struct inode *inode);
 void holonfs_close_after_writeback(struct inode *inode, void *open);
+struct file *holonfs_proxy_for(const struct kiocb *iocb);
+ssize_t holonfs_shared_write(struct file *proxy, struct kiocb *iocb, struct iov_iter *from);
 int holonfs_mmap(struct file *file, struct vm_area_struct *vma);
 /* Whether the file of an exec is on holonfs, and its home would confine it. */
 bool holonfs_is_confined(struct file *file);

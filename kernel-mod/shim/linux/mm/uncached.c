@@ -84,9 +84,8 @@ static void uncached_work(struct callback_head *work)
 	module_put(THIS_MODULE);
 }
 
-static vm_fault_t uncached_fault(struct vm_fault *vmf)
+vm_fault_t holon_uncached_defer(struct vm_fault *vmf, bool is_user)
 {
-	const bool is_user = vmf->flags & FAULT_FLAG_USER;
 	struct uncached_fault *fault;
 
 	if (vmf->vma->vm_mm != current->mm ||
@@ -102,6 +101,11 @@ static vm_fault_t uncached_fault(struct vm_fault *vmf)
 	__module_get(THIS_MODULE);
 	holon_task_work_add(current, &fault->work, TWA_RESUME);
 	return is_user ? VM_FAULT_NOPAGE : VM_FAULT_SIGBUS;
+}
+
+static vm_fault_t uncached_fault(struct vm_fault *vmf)
+{
+	return holon_uncached_defer(vmf, vmf->flags & FAULT_FLAG_USER);
 }
 
 const struct vm_operations_struct holon_uncached_ops = {

@@ -118,6 +118,13 @@ bool holon_unix_describe(struct kpi_file *f, struct kpi_pair_end *out)
 	return unread_len <= PAIR_UNREAD_MAX;
 }
 
+size_t kpi_socket_peer_identity(struct kpi_file *f)
+{
+	struct sock *sk = holon_unix_sock(f);
+
+	return sk ? (size_t)pair_peer_file(sk) : 0;
+}
+
 int kpi_pair_end_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_pair_end *out)
 {
 	struct sock *sk = holon_unix_sock(f);

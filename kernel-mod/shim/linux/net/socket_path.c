@@ -72,7 +72,7 @@ static s64 socket_path_call_at(void *ctx, struct kpi_socket_call *call, const st
 		return -ENOMEM;
 	text = d_unlinked(at->dentry) ? ERR_PTR(-ENOENT) : d_path(at, buffer, PATH_MAX);
 	if (IS_ERR(text))
-		return PTR_ERR(text);
+		return kapi_syscall_socket_limit(PTR_ERR(text));
 	if (call->args[2]) {
 		/* A magic link can lead to a pipe, below a mount or into another namespace. */
 		rc = *text == '/' ? kern_path(text, 0, &again) : -ECONNREFUSED;
@@ -82,6 +82,9 @@ static s64 socket_path_call_at(void *ctx, struct kpi_socket_call *call, const st
 	call->cwd = (struct kpi_bytes){ text, strlen(text) };
 	rc = kapi_socket_call(ctx, call);
 	call->cwd = (struct kpi_bytes){};
+	/* The init has to search the directories above the starting point, unlike the caller. */
+	if (rc == -EACCES && !call->args[2] && kern_path(text, 0, &again) == -EACCES)
+		return kapi_syscall_socket_limit(rc);
 	return rc;
 }
 

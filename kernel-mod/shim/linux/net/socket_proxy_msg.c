@@ -87,10 +87,6 @@ static int proxy_take_control(struct socket *sock, struct msghdr *msg,
 			if (!file)
 				return -EBADF;
 			input->files[input->files_len++] = (struct kpi_file *)file;
-			/* A receiver could neither map nor lock a file that this node holds. */
-			if (S_ISREG(file_inode(file)->i_mode) &&
-			    !kpi_proxy_ctx((struct kpi_file *)file) && kapi_syscall_socket_limit(0))
-				return -ERESTARTNOINTR;
 		}
 	}
 	return 0;

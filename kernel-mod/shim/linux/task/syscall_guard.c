@@ -345,6 +345,8 @@ u32 kpi_fd_class(u32 number)
 		class = guard_remote_class(&holon_proxy_inode_of(file)->info);
 	else if (holon_proxy_socket_ctx(file))
 		class = KPI_FD_REMOTE;
+	else if (kpi_fs_proxy_of((struct kpi_file *)file))
+		class = KPI_FD_REMOTE_REGULAR;
 	else if (is_holonfs(file_inode(file)->i_sb))
 		class = KPI_FD_HOLONFS;
 	fput(file);

@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use kapi::{
     fs::client::{with_caller, Call},
+    task::syscall_guard,
     wait::Mode,
     Errno, Result,
 };
@@ -197,6 +198,7 @@ pub(super) struct Pending {
     sent_at: Instant,
     mark: usize,
     is_blocking: bool,
+    opens: bool,
     can_be_cancelled: bool,
 }
 
@@ -219,8 +221,14 @@ impl Mount {
         let mut head = request.header(self.id, rpc.id);
         let wire = Request { header: &head, groups: &[], name: &[], data: &[] };
         let (waits, can_be_cancelled) = (wire.may_block(), wire.can_be_cancelled());
-        let mut pending =
-            Pending { rpc, sent_at: net::now(), mark: 0, is_blocking: waits, can_be_cancelled };
+        let mut pending = Pending {
+            rpc,
+            sent_at: net::now(),
+            mark: 0,
+            is_blocking: waits,
+            opens: matches!(request.op, Op::LOOKUP | Op::OPEN | Op::CREATE),
+            can_be_cancelled,
+        };
         // If the mount is lost, dropping `pending` removes the RPC from the table.
         pending.mark = self.mark()?;
         counters::CALLS.add(1);
@@ -273,10 +281,12 @@ impl Pending {
         let result = response.header()?.result.get();
         if result < 0 {
             let errno = Errno::from_code(result);
-            return Err(if is_cancelled && errno == Errno::EINTR {
-                Errno::ERESTARTSYS
-            } else {
-                errno
+            return Err(match errno {
+                Errno::EINTR if is_cancelled => Errno::ERESTARTSYS,
+                // The mount has too many open files, or too many requests that wait.
+                Errno::ENFILE if self.opens => syscall_guard::at_limit(errno),
+                Errno::ENOBUFS if self.is_blocking => syscall_guard::at_limit(errno),
+                _ => errno,
             });
         }
         response.mark = self.mark;

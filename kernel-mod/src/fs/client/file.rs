@@ -4,14 +4,26 @@ use alloc::{sync::Arc, vec::Vec};
 use core::sync::atomic::{AtomicU64, Ordering};
 
 use kapi::{
-    fd::{file_locks::Locks, proxy::Buffers},
-    fs::client::{flush_writes, numbers::KPI_MAP_RESTARTS, Call, Entries, FileOps},
+    fd::{
+        file_locks::Locks,
+        file_ref::FileRef,
+        proxy::{self, Buffers},
+    },
+    fs::client::{
+        flush_writes,
+        numbers::{KPI_MAP_COMPLETES, KPI_MAP_RESTARTS},
+        Call, Entries, FileOps,
+    },
     lock_class,
     mm::uncached::UncachedOps,
     task::Task,
-    Errno, Mutex, Result,
+    Errno, Global, Mutex, Result,
 };
-use netproto::msg::fs::{close, lock, map, open, transfer, Attr, Op};
+use netproto::{
+    msg::fs::{close, export, lock, map, open, transfer, Attr, Op},
+    FileId,
+};
+use sched_migrate::guard::files::{O_APPEND, O_NONBLOCK};
 
 use super::{
     calls::RequestArgs,
@@ -23,7 +35,7 @@ use super::{
     window::Readahead,
     write::Write,
 };
-use crate::{fs::wire, job::events::ProcessEvent};
+use crate::{fs::wire, job::events::ProcessEvent, remote_fd::import_file};
 
 /// The number of reads and writes that go to the home before the file is reported as slow.
 const SLOW_ROUND_TRIPS: u64 = 1000;
@@ -82,6 +94,8 @@ pub(super) struct File {
     /// if it never has.
     stores_at: AtomicU64,
     exported: AtomicU64,
+    /// The proxy for the home's open file, once processes on other nodes may use that.
+    proxy: Global<FileRef>,
     round_trips: AtomicU64,
     /// Absent if there was no memory. A reader that finds it locked does without.
     readahead: Option<Mutex<Readahead>>,
@@ -102,6 +116,7 @@ impl File {
             is_confined: false,
             stores_at,
             exported,
+            proxy: Global::new(),
             round_trips,
             readahead: Mutex::new(lock_class!(c"holon-tree-ahead"), Readahead::default()).ok(),
             uncached: Default::default(),
@@ -181,8 +196,31 @@ impl File {
         }
     }
 
+    /// The same for a mapping that has to be made in any case. Its process returns afterwards.
+    fn may_store_or_leave(&self) -> Result {
+        match self.may_store_or_restart() {
+            Err(Errno::ERESTARTNOINTR) => self.track_stores(u64::MAX),
+            result => result,
+        }
+    }
+
+    fn request_export(&self, flags: u32) -> Result<u64> {
+        let request = RequestArgs {
+            open: self.open_id()?,
+            flags,
+            ..RequestArgs::new(Op::EXPORT, self.entry.handle, 0)
+        };
+        let id = self.entry.request(&request)?.header()?.value.get();
+        self.exported.store(id, Ordering::Release);
+        Ok(id)
+    }
+
     pub(super) fn may_store(&self) -> Result {
         let Entry { mount, handle, .. } = &*self.entry;
+        // A home of release 0.3.0 would permit it.
+        if self.proxy.get().is_some() {
+            return Err(Errno::ENODEV);
+        }
         let now = self.entry.recalls() + 1;
         if self.stores_at.load(Ordering::Acquire) == now {
             return Ok(());
@@ -228,6 +266,7 @@ impl FileOps for File {
             Op::MAP => {
                 let result = match call.flags {
                     KPI_MAP_RESTARTS => self.may_store_or_restart(),
+                    KPI_MAP_COMPLETES => self.may_store_or_leave(),
                     _ => self.may_store(),
                 };
                 if result == Err(Errno::ENODEV) {
@@ -283,15 +322,36 @@ impl FileOps for File {
     }
 
     fn export(&self) -> Result<u64> {
-        if self.exported.load(Ordering::Acquire) == 0 {
-            let request = RequestArgs {
-                open: self.open_id()?,
-                ..RequestArgs::new(Op::EXPORT, self.entry.handle, 0)
-            };
-            self.exported
-                .store(self.entry.request(&request)?.header()?.value.get(), Ordering::Release);
+        match self.exported.load(Ordering::Acquire) {
+            0 => self.request_export(0),
+            id => Ok(id),
         }
-        Ok(self.exported.load(Ordering::Acquire))
+    }
+
+    fn home(&self) -> u32 {
+        self.entry.mount.home.get().into()
+    }
+
+    fn share(&self, file: &FileRef) -> Result {
+        const SEEK_SET: u32 = 0;
+        let (Entry { mount, handle, .. }, info) = (&*self.entry, file.info());
+        let id = FileId(self.request_export(export::SHARED)?);
+        let shared = import_file(mount.home, id, info.flags)?;
+        let operations = proxy::operations_of(&shared).ok_or(Errno::EIO)?;
+        operations.llseek(info.pos as i64, SEEK_SET)?;
+        operations.change_flags(&shared, O_APPEND | O_NONBLOCK, info.flags)?;
+        // There is one already if a `sendfile` has overwritten the position that marks the file.
+        let _ = self.proxy.set(shared);
+        if self.writes {
+            // The home sends no recall for what this mount does.
+            self.entry.drop_pages();
+            mapping::contest(mount, *handle);
+        }
+        Ok(())
+    }
+
+    fn proxy(&self) -> Option<&FileRef> {
+        self.proxy.get()
     }
 
     fn exclusive_mappers(&self) -> Result<Vec<Task>> {

@@ -86,7 +86,7 @@ pub(crate) struct MigrationHooks {
     /// Has the caller migrate on its return to user mode. Returns false if it cannot.
     pub(crate) migrate_caller: fn(Contested) -> bool,
     /// Starts the migrations of all mappers, without waiting for them to finish.
-    pub(crate) migrate_mappers: fn(JobId, &Contested) -> Result,
+    pub(crate) migrate_mappers: fn(JobId, Contested) -> Result,
     /// The caller may now store to the file with this handle, and no longer has to migrate.
     pub(crate) resolved: fn(u64),
 }
@@ -154,7 +154,7 @@ fn refused(mount: &Arc<Mount>, handle: u64) {
     let file = Contested { mount: mount.clone(), handle };
     // Use a separate work item, so that recalls do not wait. A failure is retried later.
     let _ = client.recall_thread.workers.push(move || {
-        let _ = hooks().and_then(|it| (it.migrate_mappers)(JobId(file.mount.job), &file));
+        let _ = hooks().and_then(|it| (it.migrate_mappers)(JobId(file.mount.job), file));
         drop(hold);
     });
 }

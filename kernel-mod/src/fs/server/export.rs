@@ -95,14 +95,14 @@ impl Export {
     ///
     /// Two opens of one adopted file are one writer. An open that has been exported may be in use
     /// on the node that its process has moved to, so it is a rival of those that have not. An
-    /// uncached open is a rival of all, so this then fails with `ENODEV`.
+    /// uncached or shared open is a rival of all, so this then fails with `ENODEV`.
     pub(super) fn foreign_writers(&self, handle: u64) -> Result<u32> {
         let (mut files, tables) = (Table::new(), self.tables.lock());
         let opens = tables.opens.iter().filter(|(_, it)| it.writes(handle));
         let opens = collected(opens.map(|(_, it)| Ok(it.clone())))?;
         drop(tables);
         for open in &opens {
-            if open.is_uncached.load(Ordering::Acquire) {
+            if open.is_uncached.load(Ordering::Acquire) || open.is_shared.load(Ordering::Acquire) {
                 return Err(Errno::ENODEV);
             }
             let file = open.file.as_file_ref().identity();
@@ -193,6 +193,15 @@ impl Export {
             tables.handles.get(*id).map(|(handle, _)| handle.clone())
         };
         core::iter::successors(after(0), move |last| after(last.key.0)).map(|it| it.path())
+    }
+
+    /// Fails with `ENFILE` before a file is created, so that its caller can repeat that at home. The
+    /// margin is for the requests that other workers are serving.
+    pub(super) fn check_room(&self) -> Result {
+        const MARGIN: usize = 256;
+        let Tables { opens, handles, .. } = &*self.tables.lock();
+        let is_full = opens.len() + MARGIN > OPENS_MAX || handles.len() + MARGIN > HANDLES_MAX;
+        (!is_full).then_some(()).ok_or(Errno::ENFILE)
     }
 
     pub(super) fn add(&self, open: Open) -> Result<u64> {

@@ -272,6 +272,8 @@ pub(super) struct Open {
     pub(super) stores: AtomicBool,
     /// The node has uncached mappings of it.
     pub(super) is_uncached: AtomicBool,
+    /// Processes on other nodes may use this open file, which the node cannot notice.
+    pub(super) is_shared: AtomicBool,
     /// The client has opened the file itself and has never passed it on, so no process outside its
     /// mount can have mapped it.
     pub(super) is_private: AtomicBool,
@@ -300,6 +302,7 @@ impl Open {
         Ok(Self {
             stores,
             is_uncached: false.into(),
+            is_shared: false.into(),
             is_private: true.into(),
             handle,
             is_stream,
@@ -314,7 +317,8 @@ impl Open {
     }
 
     /// Serves it as a remote file for as long as it is open, and returns that file's ID.
-    pub(super) fn export(&self) -> Result<u64> {
+    pub(super) fn export(&self, is_shared: bool) -> Result<u64> {
+        self.is_shared.fetch_or(is_shared, Ordering::AcqRel);
         self.is_private.store(false, Ordering::Release);
         let handed = export_home_file(self.file.as_file_ref())?;
         self.is_exported.store(true, Ordering::Release);

@@ -13,8 +13,8 @@ use kapi::{
 };
 use netproto::{
     msg::fs::{
-        lock, map, open, transfer, watch, DirEntry, Forget, LookupEntry, Op, Reply, Request,
-        NO_USER,
+        export, lock, map, open, transfer, watch, DirEntry, Forget, LookupEntry, Op, Reply,
+        Request, NO_USER,
     },
     FileId,
 };
@@ -170,11 +170,14 @@ impl<'a> RequestContext<'a> {
             Op::ACCESS => self.handle()?.path().access(flags).and_then(|()| self.describe())?,
             Op::OPEN => self.open_handle(first, second, flags)?,
             Op::CREATE => {
+                export.check_room()?;
                 let file = export.job.context.open(&self.handle()?.path(), self.call())?;
                 self.reply_with_open(file)?;
             }
             Op::ADOPT => return self.adopt(FileId(first)),
-            Op::EXPORT => self.reply.value = self.open()?.export()?.into(),
+            Op::EXPORT => {
+                self.reply.value = self.open()?.export(flags & export::SHARED != 0)?.into();
+            }
             Op::CLOSE => self.close(),
             Op::READ => return self.read(first as i64, flags),
             Op::WRITE => return self.write(first as i64, flags),
@@ -276,7 +279,7 @@ impl<'a> RequestContext<'a> {
         let file = job.context.open(&handle.path(), self.call())?;
         let open = Open::new(job, handle.id(), file, writer)?;
         if how == open::STREAM {
-            self.reply.value = open.export()?.into();
+            self.reply.value = open.export(false)?.into();
         } else if how == open::EXEC && asks == open::ASKS_CONFINEMENT {
             self.reply.value = u64::from(job.context.confines(&handle.path())).into();
         }

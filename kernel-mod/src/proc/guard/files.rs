@@ -7,6 +7,7 @@ use kapi::{
         io::{ioctl_arg, Kind},
         proxy,
     },
+    fs::client,
     task::syscall_guard::{self, Action, Current},
     thread, uaccess, Errno, Result,
 };
@@ -21,7 +22,7 @@ use crate::remote_fd::{End, Transfer};
 
 /// Describes a descriptor of the caller, if it is open. `ioctl` is the request of such a call.
 pub(super) fn descriptor(fd: u32, ioctl: Option<u32>) -> Option<Descriptor> {
-    let file = FileRef::of_fd(fd as i32).ok()?;
+    let file = client::resolve_fd(fd as i32).ok()?;
     let remote = proxy::operations_of(&file);
     let kind = match remote.map_or_else(|| file.describe().kind, |it| it.kind()) {
         Kind::Regular | Kind::Deleted => FileType::Regular,
@@ -49,13 +50,13 @@ pub(super) fn forward(current: &Current, call: &Syscall, request: Request) -> Ac
 
 fn execute(request: Request, args: [u64; 6]) -> Result<u64> {
     let [first, second, third, fourth, fifth, sixth] = args;
-    let file = || FileRef::of_fd(first as i32);
+    let file = || client::resolve_fd(first as i32);
     let transfer = |(from, from_at), (to, to_at), len| -> Result<Transfer> {
         Ok(Transfer { from: End::new(from as u32, from_at)?, to: End::new(to as u32, to_at)?, len })
     };
     match request {
         Request::GetFlags => change_flags(&file()?, 0, 0).map(u64::from),
-        Request::SetFlags => set_flags(&file()?, third as u32),
+        Request::SetFlags => set_flags(first as i32, third as u32),
         Request::SetNonblocking => {
             let flags = if uaccess::read::<u32>(third)? == 0 { 0 } else { O_NONBLOCK };
             change_flags(&file()?, O_NONBLOCK, flags).map(|_| 0)
@@ -66,7 +67,7 @@ fn execute(request: Request, args: [u64; 6]) -> Result<u64> {
         Request::RelativeLock => Err(Errno::ENOLCK),
         Request::Statfs => control::statfs(first, second).map(|()| 0),
         Request::Fstatfs => control::fstatfs(first as u32, second).map(|()| 0),
-        Request::MapShared => map_shared(&FileRef::of_fd(fifth as i32)?, args),
+        Request::MapShared => map_shared(&client::resolve_fd(fifth as i32)?, args),
         Request::Writev => file()?.write_gathered(second, third as u32).map(|len| len as u64),
         Request::Splice => transfer((first, second), (third, fourth), fifth)?.splice(sixth as u32),
         Request::Sendfile => transfer((second, third), (first, 0), fourth)?.sendfile(),
@@ -85,14 +86,19 @@ fn change_flags(file: &FileRef, mask: u32, flags: u32) -> Result<u32> {
     remote(file)?.change_flags(file, mask, flags)
 }
 
-fn set_flags(file: &FileRef, flags: u32) -> Result<u64> {
+fn set_flags(fd: i32, flags: u32) -> Result<u64> {
     /// `O_DIRECT` and `O_NOATIME`, which a holder refuses to change.
     const RARE: u32 = 0o40_000 | 0o1_000_000;
     let rare = if syscall_guard::is_guarded() { RARE } else { 0 };
-    match change_flags(file, O_APPEND | O_NONBLOCK | rare, flags) {
-        Err(Errno::EOPNOTSUPP) => Err(hold_call(Cause::FileOperation)),
-        result => result.map(|_| 0),
-    }
+    let file = FileRef::of_fd(fd)?;
+    let shared = client::proxy_of(&file);
+    let now = match change_flags(shared.unwrap_or(&file), O_APPEND | O_NONBLOCK | rare, flags) {
+        Err(Errno::EOPNOTSUPP) => return Err(hold_call(Cause::FileOperation)),
+        result => result?,
+    };
+    // `pwrite` does not go through the proxy of a shared file, and depends on `O_APPEND` too.
+    shared.inspect(|_| file.set_flags(now));
+    Ok(0)
 }
 
 /// The holder applies the limits of an unprivileged user.

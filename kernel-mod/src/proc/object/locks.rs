@@ -48,12 +48,16 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
 
 fn blocker(tree: &ProcessTree, member: &Member, file: &FileRef, locks: Locks) -> Option<Fact> {
     let is_regular = file.info().kind == file_ref::KIND_REGULAR;
+    let is_sandboxed = member.snapshot.outline.facts.sandboxed != 0;
     Some(match () {
         () if locks.has(Locks::LEASE) => Fact::FileLease,
         () if locks.has(Locks::FIXED_OWNER) => Fact::LockedKind,
         // Locks on forwarded files and on directories can follow a process only to its home.
         () if is_proxy(file) && tree.returns_home => return None,
-        () if is_proxy(file) => Fact::LockedShared,
+        () if client::regular_of(file).is_some() && tree.returns_home && !is_sandboxed => {
+            return None
+        }
+        () if is_proxy(file) || client::proxy_of(file).is_some() => Fact::LockedShared,
         () if handle::is_directory_of_home(file) && tree.returns_home => return None,
         () if !is_regular || !handle::can_share(tree, member, file) => Fact::LockedKind,
         () if tree.is_used_outside(file) => Fact::LockedShared,

@@ -159,7 +159,7 @@ fn is_only_writer(tree: &ProcessTree, file: &FileRef) -> Result<bool> {
     let all = open.chain(mappings().flat_map(|it| &it.file));
     let mut writers = Table::new();
     for file in all.filter(|it| it.inode_identity() == inode && it.info().flags & O_ACCMODE != 0) {
-        if tree.is_used_outside(file) {
+        if tree.is_used_outside(file) || client::proxy_of(file).is_some() {
             return Ok(false);
         }
         writers.insert(file.identity(), ())?;

@@ -20,7 +20,10 @@ use netproto::{
     FileId, JobId,
 };
 
-use super::rights::{open_passed, pass, with_job};
+use super::{
+    outgoing::Outgoing,
+    rights::{location_of, open_passed, with_job},
+};
 use crate::{
     job,
     net::session::Session,
@@ -33,6 +36,7 @@ use crate::{
 };
 
 const O_RDWR: u32 = 2;
+const MSG_PEEK: i32 = 2;
 const MSG_CTRUNC: u32 = 8;
 /// `MSG_DONTWAIT`, `MSG_WAITALL`, `MSG_NOSIGNAL` and `MSG_CMSG_CLOEXEC`, which the proxy handles.
 const PLAIN_FLAGS: i32 = 0x40 | 0x100 | 0x4000 | 0x4000_0000;
@@ -40,7 +44,7 @@ const PLAIN_FLAGS: i32 = 0x40 | 0x100 | 0x4000 | 0x4000_0000;
 /// Creates a socket on the home of the caller's job.
 pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
     let (job, home) = job::current_job().ok_or(Errno::ESRCH)?;
-    perform(calls::session_with(home)?, FileId(0), job, call, |request, data, mode| {
+    perform(calls::session_with(home)?, FileId(0), job, (call, &[]), |request, data, mode| {
         files()?.calls.call(request, data, mode)
     })
 }
@@ -55,14 +59,40 @@ pub(super) fn forward(proxy: &Client, call: Call<'_>) -> Result<Outcome> {
     if let Some(outcome) = if is_plain { under_lease(proxy, &call)? } else { None } {
         return Ok(outcome);
     }
-    let guard = proxy.endpoint.begin_request()?;
-    let send = |request, data: &[u8], mode| proxy.call(request, data, mode);
-    let outcome = perform(proxy.session, proxy.file, proxy.job(), call, send);
-    drop(guard);
+    if !call.files.is_empty() {
+        return send_files(proxy, call);
+    }
+    let outcome = request(proxy, call, &[]);
     if is_plain && call.data.len() <= SHORT_SEND_MAX && outcome.is_ok() {
         proxy.endpoint.accept_offer();
     }
     outcome
+}
+
+fn request(proxy: &Client, call: Call<'_>, passed: &[PassedFile]) -> Result<Outcome> {
+    let _guard = proxy.endpoint.begin_request()?;
+    let send = |request, data: &[u8], mode| proxy.call(request, data, mode);
+    perform(proxy.session, proxy.file, proxy.job(), (call, passed), send)
+}
+
+#[inline(never)]
+fn send_files(proxy: &Client, call: Call<'_>) -> Result<Outcome> {
+    let outgoing = Outgoing::new(proxy, call.files, &|| local_peer(proxy, call))?;
+    let outcome = request(proxy, call, &outgoing.passed)?;
+    // A stream drops the files of a message without data.
+    if outcome.value != 0 || !proxy.is_stream_socket() {
+        outgoing.confirm();
+    }
+    Ok(outcome)
+}
+
+/// The socket that would receive a message, if only this node uses it.
+#[inline(never)]
+fn local_peer(proxy: &Client, message: Call<'_>) -> Option<FileId> {
+    let action = Action::LOCAL_PEER.0.into();
+    let query = Call { action, may_wait: false, control: &[], data: &[], files: &[], ..message };
+    let outcome = message.name.is_empty().then(|| request(proxy, query, &[]))?.ok()?;
+    Some(FileId(u64::from_le_bytes(outcome.data.try_into().ok()?)))
 }
 
 fn is_plain_transfer(call: &Call<'_>) -> bool {
@@ -89,13 +119,12 @@ fn perform(
     session: Session,
     file: FileId,
     proxy_job: JobId,
-    call: Call<'_>,
+    (call, passed): (Call<'_>, &[PassedFile]),
     send: impl FnOnce(RequestArgs, &[u8], WaitPolicy) -> Result<ReplyData>,
 ) -> Result<Outcome> {
     let action = Action(call.action as u16);
     let job = acting_job(session, proxy_job, call);
-    let exported = collected(call.files.iter().map(pass))?;
-    let encoded = encode(call, job, &collected(exported.iter().map(|(passed, _)| Ok(*passed)))?)?;
+    let encoded = encode(call, job, passed)?;
     let (flags, mode) = match call.may_wait {
         true => (Flags::default(), WaitPolicy::Interruptible),
         false if matches!(action, Action::CREATE | Action::GET_OPTION | Action::IOCTL) => {
@@ -109,7 +138,7 @@ fn perform(
         Errno::ETIME => Errno::EINTR,
         other => other,
     })?;
-    decode(session, job, action, &bytes).map(|outcome| Outcome { value, ..outcome })
+    decode((session, file), job, call, &bytes).map(|outcome| Outcome { value, ..outcome })
 }
 
 /// The job whose init acts for the caller. A proxy can reach a process of no job, or of one that
@@ -160,15 +189,21 @@ fn encode(call: Call<'_>, job: JobId, files: &[PassedFile]) -> Result<Vec<u8>> {
 }
 
 #[inline(never)]
-fn decode(session: Session, job: JobId, action: Action, bytes: &[u8]) -> Result<Outcome> {
+fn decode(socket: (Session, FileId), job: JobId, call: Call<'_>, bytes: &[u8]) -> Result<Outcome> {
+    let (session, action) = (socket.0, Action(call.action as u16));
     let reply = Message::decode(bytes).map_err(|_| Errno::EPROTO)?;
     let mut outcome = Outcome { flags: reply.fields.flags.get(), ..Outcome::default() };
     if let (Action::CREATE | Action::ACCEPT, [new]) = (action, reply.files) {
         let socket = make_proxy(session, FileId(new.kept.get()), reply.data, O_RDWR);
         outcome.files = collected([socket.map(|it| with_job(it, job))])?;
     } else {
-        outcome.files = received_files(session, job, reply.files)?;
+        outcome.files = received_files(socket, job, call.args[0] & MSG_PEEK != 0, reply.files)?;
         outcome.flags |= if outcome.files.len() < reply.files.len() { MSG_CTRUNC } else { 0 };
+        if outcome.flags & MSG_CTRUNC != 0 {
+            // Some files have been dropped, and it is not known which. A failure only leaves them
+            // open until the socket is closed.
+            let _ = files()?.in_flight.give_up((session.slot, socket.1));
+        }
         outcome.data = copied_vec(reply.data)?;
     }
     (outcome.name, outcome.control) = (copied_vec(reply.name)?, copied_vec(reply.control)?);
@@ -176,8 +211,20 @@ fn decode(session: Session, job: JobId, action: Action, bytes: &[u8]) -> Result<
 }
 
 /// Opens the files of a received message up to the first failure, as the kernel does.
-fn received_files(session: Session, job: JobId, passed: &[PassedFile]) -> Result<Vec<FileRef>> {
-    let opened = collected(passed.iter().map_while(|it| open_passed(it, job).ok()).map(Ok));
+fn received_files(
+    (session, socket): (Session, FileId),
+    job: JobId,
+    peeks: bool,
+    passed: &[PassedFile],
+) -> Result<Vec<FileRef>> {
+    let (in_flight, socket) = (&files()?.in_flight, (session.slot, socket));
+    let open = |passed| {
+        let original = location_of(passed).ok()?;
+        let own =
+            if peeks { in_flight.peek(socket, original) } else { in_flight.take(socket, original) };
+        own.or_else(|| open_passed(passed, job).ok())
+    };
+    let opened = collected(passed.iter().map_while(open).map(Ok));
     release(session, passed);
     opened
 }

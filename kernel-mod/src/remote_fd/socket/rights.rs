@@ -5,7 +5,10 @@ use netproto::{msg::socket::PassedFile, FileId, JobId};
 
 use crate::{
     job, net,
-    remote_fd::handover::{export_file, flags_of, import_file, slot_of, ExportedFile},
+    remote_fd::{
+        handover::{export_file, flags_of, import_file, slot_of, ExportedFile},
+        in_flight::Location,
+    },
 };
 
 /// Exports a file of a message. It is available to other nodes until the result is dropped.
@@ -15,19 +18,26 @@ pub(super) fn pass(file: &FileRef) -> Result<(PassedFile, ExportedFile)> {
         return Err(Errno::EOPNOTSUPP);
     }
     let exported = export_file(file)?;
-    let passed = PassedFile {
-        holder: u32::from(exported.holder.get()).into(),
+    Ok((describe(file, (exported.holder, exported.file)), exported))
+}
+
+pub(super) fn describe(file: &FileRef, (holder, id): Location) -> PassedFile {
+    PassedFile {
+        holder: u32::from(holder.get()).into(),
         flags: flags_of(file).into(),
-        file: exported.file.0.into(),
+        file: id.0.into(),
         kept: 0.into(),
-    };
-    Ok((passed, exported))
+    }
+}
+
+pub(super) fn location_of(passed: &PassedFile) -> Result<Location> {
+    Ok((slot_of(passed.holder.get())?, FileId(passed.file.get())))
 }
 
 /// The file itself if this node has it, and otherwise a proxy. `job` is that of the request.
 pub(super) fn open_passed(passed: &PassedFile, job: JobId) -> Result<FileRef> {
-    let holder = slot_of(passed.holder.get())?;
-    let file = import_file(holder, FileId(passed.file.get()), passed.flags.get())?;
+    let (holder, id) = location_of(passed)?;
+    let file = import_file(holder, id, passed.flags.get())?;
     Ok(if net::own_slot() == Some(holder) { file } else { with_job(file, job) })
 }
 

@@ -36,6 +36,7 @@ use crate::{
     remote_fd::{
         hooks::{self, SocketRequest},
         request::{Interest, Response, Step},
+        served_file::ServedFile,
         server,
         state::{files, find_served},
     },
@@ -115,6 +116,16 @@ impl Operation {
             }
             None => call.attempt(socket, Caller::NOBODY),
         }
+    }
+
+    fn local_peer(&self, socket: &FileRef) -> Result<Outcome> {
+        let identity = socket.peer_identity().ok_or(Errno::ENOTCONN)?;
+        let (id, peer) = files()?.table.find(identity).ok_or(Errno::ENOENT)?;
+        // The peer may have been closed, and its address reused, before it was found.
+        if socket.peer_identity() != Some(identity) || !peer.has_only_user(self.from.slot) {
+            return Err(Errno::ENOENT);
+        }
+        Ok(Outcome { data: copied_vec(&id.0.to_le_bytes())?, ..Outcome::default() })
     }
 
     fn open_files(&self) -> Result<Vec<FileRef>> {
@@ -216,7 +227,8 @@ impl Parked for Creation {
 /// An attempt that the job's init makes.
 struct InitAttempt {
     operation: Arc<Operation>,
-    socket: FileRef,
+    /// A reference to its file would look like another user of the socket.
+    served: Arc<ServedFile>,
     sent: usize,
     files: Vec<FileRef>,
     outcome: Completion<Result<Outcome>>,
@@ -224,12 +236,10 @@ struct InitAttempt {
 
 impl Parked for InitAttempt {
     fn parked(self: Arc<Self>, _own: &CurrentTask) -> AfterPark {
-        let Self { operation, socket, sent, files, outcome } = &*self;
+        let Self { operation, served, sent, files, outcome } = &*self;
         let call = operation.call(*sent, files);
-        drop(outcome.complete(call.and_then(|call| operation.attempt(Some(socket), call))));
-        if let Some(served) = find_served(operation.header.file.0) {
-            served.kick();
-        }
+        drop(outcome.complete(call.and_then(|call| operation.attempt(Some(served.file()), call))));
+        served.kick();
         AfterPark::Resume
     }
 }
@@ -336,6 +346,9 @@ impl Progress {
     /// `None` while the job's init is making the attempt.
     #[inline(never)]
     fn attempt(&mut self, socket: &FileRef) -> Result<Option<Outcome>> {
+        if self.action == Action::LOCAL_PEER {
+            return self.operation.local_peer(socket).map(Some);
+        }
         if let Some(in_init) = &self.in_init {
             let outcome = in_init.outcome.try_take();
             self.in_init.take_if(|_| outcome.is_some());
@@ -367,7 +380,7 @@ impl Progress {
         };
         let in_init = shared(InitAttempt {
             operation: operation.clone(),
-            socket: socket.clone(),
+            served: find_served(operation.header.file.0).ok_or(Errno::EIO)?,
             sent: self.sent,
             files: collected(files.iter().cloned().map(Ok))?,
             outcome: Completion::new(lock_class!(c"holon-socket-init"))?,

@@ -34,7 +34,8 @@ impl Op {
     pub const CREATE: Self = Self(9);
     /// Returns a handle, an open ID and the path for a remote file. Args: remote file ID.
     pub const ADOPT: Self = Self(10);
-    /// Makes an open file available to another node or the home. Value: its remote file ID.
+    /// Makes an open file available to another node or the home. Flags: [`export`]. Value: its
+    /// remote file ID.
     pub const EXPORT: Self = Self(11);
     /// Closes an open file. Flags: [`lock::RELEASES`] or [`close::ORDERED`].
     pub const CLOSE: Self = Self(12);
@@ -134,6 +135,12 @@ impl Op {
             Self::CREATE | Self::MKNOD | Self::SYMLINK | Self::LINK | Self::REMOVE | Self::RENAME
         )
     }
+}
+
+/// Flags of [`Op::EXPORT`]. A home of release 0.3.0 ignores them.
+pub mod export {
+    /// The node keeps using the file beside its new users, so it counts as a writer elsewhere.
+    pub const SHARED: u32 = 1;
 }
 
 /// Flags of [`Op::CLOSE`].

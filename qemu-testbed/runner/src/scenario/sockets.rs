@@ -11,6 +11,7 @@ use crate::support::servers::{drain, power_off, servers, source_killed, target_k
 pub(crate) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)).packaged(),
     long("sockets-cases", |cluster| play(cluster, "sockets/cases.py")).packaged(),
+    long("sockets-passing", |cluster| play(cluster, "sockets/passing.py")).packaged(),
     long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")).packaged(),
     long("speed-handover", handover).packaged(),
     long("speed-proxy", |cluster| with_far_clients(cluster, round_trips)).packaged(),

@@ -77,6 +77,17 @@ fn rare_calls_take_only_a_balanced_job_home() {
 }
 
 #[test]
+fn a_transfer_that_must_not_wait_needs_the_real_file() {
+    for name in ["preadv2", "pwritev2"] {
+        for fd in [FILE, LOG, PIPE] {
+            assert_eq!(verdict(name, &[fd, 0, 0, 0, 0, 8]), Home(Cause::FileOperation), "{fd}");
+            assert_eq!(in_any_job(name, &[fd, 0, 0, 0, 0, 2], &[]), Local, "{fd}");
+        }
+        assert_eq!(in_any_job(name, &[LOCAL_PIPE, 0, 0, 0, 0, 8], &[]), Local);
+    }
+}
+
+#[test]
 fn a_proxy_is_mapped_here_only_if_the_mapping_can_be_uncached() {
     for (protection, flags) in [(3, 1), (2, 1), (3, 3), (3, 0x11)] {
         let args = [0, 4096, protection, flags, LOG];

@@ -237,6 +237,11 @@ extern "C" fn kapi_open_is_confined(open: &BoxedFile) -> bool {
 }
 
 #[no_mangle]
+extern "C" fn kapi_open_proxy(open: &BoxedFile) -> *mut raw::kpi_file {
+    open.proxy().map_or(core::ptr::null_mut(), |proxy| proxy.as_raw())
+}
+
+#[no_mangle]
 extern "C" fn kapi_open_call(open: &BoxedFile, op: RawCall<'_>) -> i64 {
     to_value(open.call(op.call()))
 }

@@ -13,6 +13,7 @@ use ckpt::{
 };
 use kapi::{
     fd::file_ref::{self, FileInfo, FileRef, Revalidate},
+    fs::client,
     task::Fd,
     Errno, Result,
 };
@@ -86,8 +87,8 @@ pub(crate) fn can_export(file: &FileRef, info: &FileInfo) -> bool {
 /// Describes a file that exists apart from the process, and returns what must be kept until the
 /// target has it.
 ///
-/// Unless `is_alone`, other processes share the file's position, so it has to stay on this node.
-/// So does a file that cannot be reopened. If it cannot be served either, it is a blocker. No
+/// Unless `is_alone`, other processes share the file's position, so it becomes a remote file. So
+/// does a file that cannot be reopened. If it cannot be served either, it is a blocker. No
 /// inspection can rule that out, because any process may change a path or its permissions.
 pub(crate) fn export(
     fd: &Fd,
@@ -98,7 +99,7 @@ pub(crate) fn export(
     if kernel_file::applies_to(file, &info) {
         return Ok((kernel_file::describe(file, &info)?, Exported::ByPath));
     }
-    let may_leave = is_alone || path::is_required(&info);
+    let may_leave = is_alone && client::proxy_of(file).is_none() || path::is_required(&info);
     let mut unreachable = None;
     match path::describe(file, &info)? {
         Some(kind @ FileKind::Device(_)) => return Ok((kind, Exported::ByPath)),
@@ -162,6 +163,8 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
             let is_late = may_be_polled
                 || info.kind == file_ref::KIND_SOCKET
                 || sharing.is_pinned(file)
+                // Sharing it cannot be undone, and the other reference may be gone by then.
+                || client::regular_of(file).is_some() && !sharing.is_private(file)
                 || directory::is_removed(file);
             sharing.is_first_holder(member, file) && !is_created && !is_late
         });
@@ -325,13 +328,17 @@ impl<'a> Frozen<'a> {
         let has_handle =
             || handle::is_of_home(file, opener.is_at_home) || handle::is_directory_of_home(file);
         let is_removed = self.tree.returns_home && directory::is_removed(file);
-        if is_removed || self.tree.sharing.is_pinned(file) && has_handle() {
+        let is_shared = client::proxy_of(file).is_some();
+        let mut is_alone = self.tree.sharing.is_private(file) && !is_shared;
+        // At home, a remote file is the home's open file too, and keeps its position.
+        let has_other_user = !is_alone && client::regular_of(file).is_some();
+        let is_pinned = self.tree.sharing.is_pinned(file) && has_handle();
+        if is_removed || is_pinned && !is_shared && !(has_other_user && self.tree.returns_home) {
             return self.by_handle(file);
         }
         if let Some(kind) = replaced::describe(self.tree, file)? {
             return Ok(kind);
         }
-        let mut is_alone = self.tree.sharing.is_private(file);
         match self.exported.get(file.identity()) {
             Some(Exported::Remote(handed)) => return Ok(remote::describe(file, handed)),
             // The other reference is that of the hand-over.
