@@ -35,6 +35,7 @@ impl Node {
         let process = |pid| ProcessSample {
             id: id(pid),
             parent: 0,
+            command: 0,
             home: node,
             pinned: false,
             barred: 0,

@@ -118,6 +118,8 @@ pub enum Stay {
     OtherCpu,
     /// Its moves have cost more than a tenth of its age.
     MovedOften,
+    /// It or its siblings had to return for a system call soon after they had left.
+    Undone,
     /// Its last move was refused.
     Refused(Option<Reason>),
     /// Its last move failed.
@@ -143,6 +145,7 @@ impl Stay {
             Self::FewCpus => "few-cpus",
             Self::OtherCpu => "other-cpu",
             Self::MovedOften => "moved-often",
+            Self::Undone => "undone",
             Self::Refused(_) => "refused",
             Self::Failed => "failed",
             Self::NoPeer => "no-peer",

@@ -14,6 +14,7 @@ use super::peers::{Peers, REPLY_TIMEOUT};
 use super::plan::{Departure, Stage, THRASHING};
 use super::process::Process;
 use super::rating::rate;
+use super::siblings::Siblings;
 use super::units::{self, Unit};
 use super::window::Window;
 use super::{Action, Capacity, Decision, History, NodeId, NodeSample, Outcome, ProcessId};
@@ -84,6 +85,7 @@ pub struct Balancer {
     pub(super) decisions: BTreeMap<ProcessId, Decision>,
     pub(super) departures: Vec<Departure>,
     pub(super) window: Window,
+    pub(super) siblings: Siblings,
     /// The nodes that suit at least one of the units that the window holds back.
     pub(super) sought: u64,
     /// Until when units wait for the answers of the peers that were probed for a grown window.
@@ -120,6 +122,7 @@ impl Balancer {
             decisions: BTreeMap::new(),
             departures: Vec::new(),
             window: Window::default(),
+            siblings: Siblings::default(),
             sought: 0,
             search_ends: Instant::ZERO,
             planned: Instant::ZERO,
@@ -372,14 +375,19 @@ impl Balancer {
             _ => self.peers.forget(order.to),
         }
         let may_move = |unit: &Unit| unit.id == order.unit && unit.obstacle.is_none();
-        let is_wanted = !self.is_paused && self.units.iter().any(may_move);
-        match reply.map(|reply| reply.granted) {
-            Some(true) if is_wanted => {
+        let unit = self.units.iter().find(|unit| may_move(unit));
+        let wanted = unit.filter(|it| !self.is_paused && !self.siblings.must_stay(now, it.group));
+        match (reply.map(|reply| reply.granted), wanted) {
+            (Some(true), Some(unit)) => {
+                if !unit.is_guest {
+                    let cost = Duration::from_ms(order.figures.cost_ms);
+                    self.siblings.leaves(now, unit.group, unit.id, cost);
+                }
                 self.departures.push(Departure { stage: Stage::Moving, ..departure });
                 self.actions.push_back(Action::Move(order));
                 self.probe_pause = Duration::ZERO;
             }
-            Some(false) => {}
+            (Some(false), _) => {}
             _ => {
                 self.send(order.to, Request::Release(order.unit));
             }
@@ -395,6 +403,7 @@ impl Balancer {
         let to = departure.order.to;
         let (stay, try_parent) = match outcome {
             Outcome::Done { duration, bytes } => {
+                self.siblings.moved(now, unit, Some(duration));
                 // A move among many would overstate the cost of the next single one.
                 if !departure.is_extra {
                     self.cost.learn(duration, bytes);
@@ -418,6 +427,7 @@ impl Balancer {
             Outcome::Refused { reason, try_parent } => (Stay::Refused(reason), try_parent),
             Outcome::OtherCpu | Outcome::Failed => (Stay::Failed, false),
         };
+        self.siblings.moved(now, unit, None);
         if outcome == Outcome::Failed {
             self.window.halve();
         }
@@ -434,8 +444,10 @@ impl Balancer {
     }
 
     /// Tells a home that a unit had to return to it, before or after a sample has shown the unit.
-    /// Its age starts again, and it is charged for the way out and back.
+    /// Its age starts again, and it is charged for the way out and back. If it has only just left,
+    /// its siblings may have to stay too.
     pub fn forced_home(&mut self, now: Instant, unit: ProcessId) {
+        self.siblings.returns(now, unit);
         let spent_ms = self.cost.of(0).times(2).as_ms();
         self.arrivals.expect_return(now, unit, History { spent_ms, ..History::default() });
         self.awake_until = now.after(LINGER);

@@ -19,6 +19,7 @@ mod plan;
 mod process;
 mod rating;
 mod sample;
+mod siblings;
 mod units;
 mod window;
 

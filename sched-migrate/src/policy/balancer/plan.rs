@@ -114,7 +114,8 @@ impl Balancer {
             .or(overlapping.map(|_| Stay::Scattered))
             .or(best_case.objection)
             .or(self.peers.are_all_in(unit.barred).then_some(Stay::OtherCpu))
-            .or(is_over_budget.then_some(Stay::MovedOften));
+            .or(is_over_budget.then_some(Stay::MovedOften))
+            .or(self.siblings.must_stay(now, unit.group).then_some(Stay::Undone));
         let unrated = figures(unit, &claim, None, best_case);
         if let Some(stay) = obstacle {
             return stays(stay, unrated);

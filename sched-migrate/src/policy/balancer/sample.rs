@@ -46,6 +46,8 @@ pub struct ProcessSample {
     pub id: ProcessId,
     /// The PID of its parent, which need not be in the sample.
     pub parent: u32,
+    /// Equal for those children of its parent that run the same command.
+    pub command: u64,
     /// The home of its job.
     pub home: NodeId,
     /// Whether it and its descendants must stay.

@@ -9,6 +9,7 @@ use netproto::time::{Duration, Instant};
 use super::fixed::{scale, sum, ONE};
 use super::load::Load;
 use super::process::Process;
+use super::siblings::Group;
 use super::{History, NodeId, ProcessId, Stay};
 
 /// A process that keeps fewer threads busy than this is not worth moving.
@@ -22,6 +23,7 @@ pub(super) struct Unit {
     pub(super) id: ProcessId,
     pub(super) home: NodeId,
     pub(super) is_guest: bool,
+    pub(super) group: Group,
     /// The positions of its members in the list of units, which is in preorder.
     pub(super) members: Range<usize>,
     /// The position of its topmost ancestor on this node, or its own.
@@ -110,6 +112,7 @@ impl Unit {
             id: sample.id,
             home: sample.home,
             is_guest,
+            group: Group::of(sample),
             members: at..at + 1,
             root: at,
             obstacle: setback.map(|it| it.stay),

@@ -402,11 +402,73 @@ fn a_batch_with_one_task_for_each_cpu_uses_both_nodes() {
 #[test]
 fn forced_returns_cost_about_a_tenth_of_the_cpu_time() {
     with_seeds(Setup::new(2), |cluster| {
-        displace(cluster, Program { needs_home_after: 0.5, ..ENDLESS }, f64::INFINITY);
+        displace(cluster, Program { needs_home_after: 3.0, ..ENDLESS }, f64::INFINITY);
         cluster.run_for(300.0);
-        // It gets about 150 s of CPU time, and going there and back takes 0.6 s.
+        // It gets about 180 s of CPU time, and going there and back takes 0.6 s.
         let returns = cluster.totals.forced_returns;
         assert!((10..=28).contains(&returns), "{returns}");
+    });
+}
+
+/// A worker that passes a descriptor to its parent for each batch.
+const LOADER: Program = Program { needs_home_after: 0.1, ..Program::computing(4.0) };
+
+#[test]
+fn the_workers_of_later_epochs_do_not_repeat_an_undone_move() {
+    let training = Workload::Epochs { epochs: 25, workers: 3, program: LOADER };
+    for setup in [Setup::new(3), Setup::emulated(3)] {
+        for seed in 0..4 {
+            let report = training.run(setup.clone(), seed);
+            // Each of the 75 workers would leave at least once.
+            let returns = report.totals.forced_returns;
+            println!("seed {seed}: {returns} returns, {} s", report.seconds);
+            assert!((1..=8).contains(&returns), "seed {seed}: {returns}");
+            assert!(report.seconds < 1.02 * 300.0, "seed {seed}: {} s", report.seconds);
+        }
+    }
+}
+
+#[test]
+fn workers_that_need_their_home_only_at_their_end_keep_spreading() {
+    let program = Program { needs_home_after: 8.0, ..Program::computing(10.0) };
+    for seed in 0..4 {
+        let report = Workload::Epochs { epochs: 10, workers: 3, program }.run(Setup::new(3), seed);
+        assert!(report.totals.forced_returns >= 20, "seed {seed}: {report:?}");
+        assert!(report.seconds < 0.55 * 300.0, "seed {seed}: {} s", report.seconds);
+    }
+}
+
+#[test]
+fn undone_moves_hold_back_only_the_same_command_and_not_for_ever() {
+    with_seeds(Setup::new(4), |cluster| {
+        let shell = cluster.start(0, Program::shell());
+        let loaders =
+            [(); 2].map(|()| cluster.fork(shell, Program { work: f64::INFINITY, ..LOADER }));
+        cluster.run_for(100.0);
+        let [later, other] = [0, 1].map(|name| cluster.fork(shell, Program { name, ..ENDLESS }));
+        cluster.run_for(10.0);
+        assert_stays(cluster, later, Stay::Undone);
+        assert_ne!(cluster.node_of(other), Some(0));
+        loaders.into_iter().for_each(|it| cluster.exec(it, ENDLESS));
+        cluster.run_for(900.0);
+        assert_eq!(cluster.spread(), [1, 1, 1, 1]);
+    });
+}
+
+#[test]
+fn one_task_that_needs_its_home_does_not_hold_back_a_batch() {
+    with_seeds(Setup::new(5), |cluster| {
+        let xargs = cluster.start(0, Program::shell());
+        cluster.fork(xargs, Program { pinned: true, ..ENDLESS });
+        (0..3).for_each(|_| _ = cluster.fork(xargs, ENDLESS));
+        cluster.run_for(10.0);
+        cluster.fork(xargs, LOADER);
+        while cluster.totals.forced_returns == 0 {
+            cluster.step();
+        }
+        let next = cluster.fork(xargs, ENDLESS);
+        cluster.run_for(3.0);
+        assert_ne!(cluster.node_of(next), Some(0));
     });
 }
 

@@ -10,6 +10,7 @@ use holon_api::ProcessId;
 use holon_uapi::load::ProcessLoad;
 use holon_uapi::proc::ROLE_SURROGATE;
 use netproto::time::Duration;
+use nix::unistd::{getpgid, Pid};
 use sched_migrate::policy::balancer::{NodeSample, ProcessSample, ONE};
 use sched_migrate::policy::names;
 use std::collections::{HashMap, HashSet};
@@ -75,6 +76,7 @@ impl Sampler {
             let sample = ProcessSample {
                 id: super::unit(id),
                 parent: it.parent,
+                command: command_of(it),
                 home,
                 pinned: holds.is_pinned(id),
                 barred: *barred
@@ -127,8 +129,21 @@ fn compatibility() -> u64 {
     hasher.finish()
 }
 
+/// The commands of an interactive shell are unrelated even if they have one name, such as `python`,
+/// but each has its own process group.
+fn command_of(process: &ProcessLoad) -> u64 {
+    let group = getpgid(Some(Pid::from_raw(process.host_pid.cast_signed()))).ok();
+    let mut hasher = DefaultHasher::new();
+    (name_in(&process.comm), group).hash(&mut hasher);
+    hasher.finish()
+}
+
+fn name_in(comm: &[u8]) -> &[u8] {
+    comm.split(|byte| *byte == 0).next().unwrap_or_default()
+}
+
 fn is_listed(comm: &[u8], names: &[String]) -> bool {
-    let comm = comm.split(|byte| *byte == 0).next().unwrap_or_default();
+    let comm = name_in(comm);
     names.iter().any(|name| match name.as_str() {
         names::COMPILERS => names::compiler(comm).is_some(),
         name => name.as_bytes().iter().take(NAME_LEN_MAX).eq(comm),

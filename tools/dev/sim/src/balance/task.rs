@@ -6,6 +6,8 @@ use sched_migrate::policy::balancer::{NodeId, ProcessId, ProcessSample};
 /// How a process behaves.
 #[derive(Debug, Clone, Copy)]
 pub struct Program {
+    /// Tells different programs apart.
+    pub name: u64,
     /// The CPU time that it needs at speed 1.
     pub work: f64,
     /// Whether it only waits, like a shell.
@@ -34,6 +36,7 @@ impl Program {
     /// A small program that computes for `work` seconds, which may be infinite.
     pub const fn computing(work: f64) -> Self {
         Self {
+            name: 0,
             work,
             sleeps: false,
             io_calls: 0.0,
@@ -131,6 +134,7 @@ impl Task {
         ProcessSample {
             id: self.id,
             parent: self.parent,
+            command: self.program.name,
             home: self.home,
             pinned: self.program.pinned,
             barred: self.program.barred,

@@ -63,6 +63,15 @@ pub enum Workload {
         /// The CPU time of each.
         work: f64,
     },
+    /// A training run on the first node, which starts new workers for each epoch.
+    Epochs {
+        /// The number of epochs.
+        epochs: u32,
+        /// The workers of each.
+        workers: u32,
+        /// What each of them does.
+        program: Program,
+    },
     /// `make -j` on the first node, whose compilers are placed.
     Build {
         /// The number of compilers.
@@ -139,6 +148,16 @@ impl Workload {
                     cluster.step();
                 }
                 assert_eq!(cluster.node_of(xargs), Some(0), "xargs has left its home");
+            }
+            Self::Epochs { epochs, workers, program } => {
+                let trainer = cluster.start(0, Program::shell());
+                for _ in 0..epochs {
+                    (0..workers).for_each(|_| _ = cluster.fork(trainer, program));
+                    started += u64::from(workers);
+                    while cluster.totals.finished < started {
+                        cluster.step();
+                    }
+                }
             }
             Self::Build { files, parallel } => started = build(cluster, rng, files, parallel),
         }

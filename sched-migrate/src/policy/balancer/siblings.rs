@@ -1,0 +1,113 @@
+//! Keeps a process at home if system calls have undone the moves of its siblings.
+//!
+//! The workers of one program make the same calls, and may be replaced long before one of them has
+//! a history of its own.
+
+use alloc::collections::{BTreeMap, VecDeque};
+
+use netproto::time::{Duration, Instant};
+
+use super::{ProcessId, ProcessSample};
+
+/// How many of a group's latest moves count.
+const MOVES_MAX: usize = 8;
+const GROUPS_MAX: usize = 1024;
+/// A move is undone if the process returns within this multiple of its cost. It has then gained
+/// little more than the way out and back has taken.
+const SHORT_STAY: u64 = 5;
+/// The first pause, as a multiple of a move's cost. It is short because a program may need its home
+/// only while it starts.
+const FIRST_PAUSE: u64 = 20;
+const PAUSE_GROWTH: u64 = 8;
+const PAUSE_MAX: Duration = Duration::from_ms(15 * 60 * 1000);
+
+/// The children of one process that run the same command, including future ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Group {
+    parent: ProcessId,
+    command: u64,
+}
+
+impl Group {
+    pub(super) fn of(process: &ProcessSample) -> Self {
+        Self { parent: ProcessId { pid: process.parent, ..process.id }, command: process.command }
+    }
+}
+
+#[derive(Debug)]
+struct Left {
+    unit: ProcessId,
+    /// When the move ended, or else when it began.
+    at: Instant,
+    cost: Duration,
+    is_moving: bool,
+    is_undone: bool,
+}
+
+#[derive(Debug, Default)]
+struct Record {
+    moves: VecDeque<Left>,
+    /// The length and the end of the latest pause.
+    pause: Option<(Duration, Instant)>,
+}
+
+impl Record {
+    fn is_paused(&self, now: Instant) -> bool {
+        self.pause.is_some_and(|(_, until)| now < until)
+    }
+}
+
+/// What a home has seen of the moves of each group.
+#[derive(Debug, Default)]
+pub(super) struct Siblings(BTreeMap<Group, Record>);
+
+impl Siblings {
+    pub(super) fn must_stay(&self, now: Instant, group: Group) -> bool {
+        self.0.get(&group).is_some_and(|it| it.is_paused(now))
+    }
+
+    /// A unit begins to leave its home. Its return may be reported before the end of this move.
+    pub(super) fn leaves(&mut self, now: Instant, group: Group, unit: ProcessId, cost: Duration) {
+        if self.0.len() >= GROUPS_MAX && !self.0.contains_key(&group) {
+            let oldest = self.0.iter().min_by_key(|(_, it)| it.moves.back().map(|it| it.at));
+            oldest.map(|(group, _)| *group).and_then(|group| self.0.remove(&group));
+        }
+        let moves = &mut self.0.entry(group).or_default().moves;
+        if moves.len() >= MOVES_MAX {
+            moves.pop_front();
+        }
+        moves.push_back(Left { unit, at: now, cost, is_moving: true, is_undone: false });
+    }
+
+    /// That move has taken this long, or has failed.
+    pub(super) fn moved(&mut self, now: Instant, unit: ProcessId, duration: Option<Duration>) {
+        let is_meant = |it: &Left| it.unit == unit && it.is_moving;
+        for Record { moves, .. } in self.0.values_mut() {
+            moves.retain(|it| !is_meant(it) || duration.is_some());
+            if let Some((left, duration)) = moves.iter_mut().find(|it| is_meant(it)).zip(duration) {
+                (left.at, left.cost, left.is_moving) = (now, left.cost.max(duration), false);
+            }
+        }
+    }
+
+    /// A system call has forced a unit home. Its group stays if half of its moves were undone, so
+    /// that one odd task does not hold up a batch.
+    pub(super) fn returns(&mut self, now: Instant, unit: ProcessId) {
+        for record in self.0.values_mut() {
+            let Some(left) = record.moves.iter_mut().rfind(|it| it.unit == unit) else { continue };
+            left.is_undone = left.is_moving || now.since(left.at) < left.cost.times(SHORT_STAY);
+            let (is_undone, first) = (left.is_undone, left.cost.times(FIRST_PAUSE));
+            if record.is_paused(now) {
+                continue;
+            }
+            let undone = record.moves.iter().filter(|it| it.is_undone).count();
+            let next = record.pause.map_or(first, |(last, _)| last.times(PAUSE_GROWTH));
+            let pause = next.min(PAUSE_MAX);
+            if 2 * undone < record.moves.len() {
+                record.pause = None;
+            } else if is_undone {
+                record.pause = Some((pause, now.after(pause)));
+            }
+        }
+    }
+}
