@@ -1,5 +1,5 @@
-//! Makes the Python interpreters of a job load the module through which joblib and Snakemake count
-//! the cluster's CPUs.
+//! Makes the Python interpreters of a job load the module through which joblib, Snakemake and Dask
+//! count the cluster's CPUs.
 //!
 //! Only `PYTHONPATH` reaches every interpreter, including those of virtual environments, but shell
 //! scripts act on that variable too. An interpreter therefore gets it at its own exec, and the

@@ -1,6 +1,6 @@
-"""Lets joblib and Snakemake count the CPUs of the cluster when they start processes.
+"""Lets joblib, Snakemake and Dask count the CPUs of the cluster when they start processes.
 
-Both limit their count to the CPU mask, and have no variable that could raise it. So the function
+They limit their count to the CPU mask, and have no variable that could raise it. So the function
 that each of them asks is wrapped when its module is imported. Every Python program in a job loads
 this file, which therefore imports nothing that the interpreter has not loaded already.
 """
@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from importlib.machinery import ModuleSpec
     from types import ModuleType
+    from typing import Any
 
 
 def cluster_count() -> int:
@@ -53,7 +54,51 @@ def adjust_snakemake(module: "ModuleType") -> None:
         vars(module)["available_cpu_count"] = lambda: cluster_count() or node_count()
 
 
-ADJUSTMENTS = {"joblib._parallel_backends": adjust_joblib, "snakemake.utils": adjust_snakemake}
+def sizing(start: "Callable[..., Any]", node_count: int) -> "Callable[..., Any]":
+    """Wraps what starts a Dask cluster, and completes its numbers of workers and their threads."""
+    import functools
+    import inspect
+
+    signature = inspect.signature(start)
+
+    @functools.wraps(start)
+    def wrapper(*arguments: object, **options: object) -> object:
+        call, count = signature.bind(*arguments, **options), cluster_count()
+        given = call.arguments
+        workers, threads = given.get("n_workers"), given.get("threads_per_worker")
+        if count and given.get("processes") in (None, True) and not given.get("worker_class"):
+            if workers is None and threads:
+                given["n_workers"] = max(count // threads, 1)
+            elif workers and threads is None:
+                given["threads_per_worker"] = min(-(-count // workers), node_count)
+        return start(*call.args, **call.kwargs)
+
+    return wrapper
+
+
+def adjust_dask(module: "ModuleType") -> None:
+    # dask.system.CPU_COUNT also sizes the thread pools of single processes, so it stays as it is.
+    names = vars(module)
+    if "CPU_COUNT" not in names or not cluster_count():
+        return
+    if module.__name__ == "dask.multiprocessing":
+        names["CPU_COUNT"] = cluster_count()
+    elif module.__name__ == "distributed.deploy.utils" and "nprocesses_nthreads" in names:
+        module.nprocesses_nthreads.__defaults__ = (cluster_count(),)
+    elif "LocalCluster" in names:
+        module.LocalCluster.__init__ = sizing(module.LocalCluster.__init__, module.CPU_COUNT)
+    elif "SubprocessCluster" in names:
+        names["SubprocessCluster"] = sizing(module.SubprocessCluster, module.CPU_COUNT)
+
+
+ADJUSTMENTS = {
+    "joblib._parallel_backends": adjust_joblib,
+    "snakemake.utils": adjust_snakemake,
+    "dask.multiprocessing": adjust_dask,
+    "distributed.deploy.utils": adjust_dask,
+    "distributed.deploy.local": adjust_dask,
+    "distributed.deploy.subprocess": adjust_dask,
+}
 
 
 class Finder:
