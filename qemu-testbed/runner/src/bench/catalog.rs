@@ -57,6 +57,7 @@ const PACKAGED: &[Bench] = &[
     ("balance-default-asyncio", defaults::asyncio),
     ("balance-default-configure", defaults::configure),
     ("balance-default-redis", defaults::redis),
+    ("balance-default-torch", defaults::torch),
     ("idle-calls", idle::calls),
 ];
 

@@ -8,7 +8,8 @@ use crate::bench::report::{Bar, Report};
 use crate::bench::turns::{Side, Turns};
 use crate::process::quote;
 use crate::support::cluster::{as_user, Cluster};
-use crate::support::packages;
+use crate::support::programs::{with_programs, Package};
+use crate::support::{packages, scripts};
 
 /// The tasks under `xargs`, and the seconds that each computes. Under emulation, their runtimes
 /// take seconds just to start.
@@ -162,4 +163,17 @@ pub(in crate::bench) fn redis(cluster: &mut Cluster, report: &mut Report) -> Res
     guests::run(cluster, &line(1))?;
     compare(cluster, report, "redis with its client", (Side::Unbalanced, 1.1), |_| line(25_000));
     Ok(())
+}
+
+/// PyTorch with three workers. They pass a descriptor for each batch, and so need their home.
+pub(in crate::bench) fn torch(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    with_programs(cluster, &[Package::Torch], |cluster| {
+        let train = scripts::installed(cluster, "runtime/train.py 3 30")?;
+        let train = train.replace("python3 -S", &Package::Torch.bin("python"));
+        // Otherwise the first side would read the libraries from the disk.
+        guests::run(cluster, &format!("seq 1 | {train}"))?;
+        let (name, line) = ("PyTorch, 3 epochs of 30 batches", format!("seq 90 | {train}"));
+        compare(cluster, report, name, (Side::Alone, 1.05), |_| line.clone());
+        Ok(())
+    })
 }
