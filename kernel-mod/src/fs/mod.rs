@@ -22,9 +22,7 @@ use netproto::{
     msg::fs::{Recall, RecallAck},
     JobId, Kind, Message,
 };
-pub(crate) use server::{
-    allow_credentials, lock_owner, removed_directories, send_recalls, LockRef,
-};
+pub(crate) use server::{allow_credentials, held_paths, lock_owner, send_recalls, LockRef};
 
 use crate::{
     base::{

@@ -8,6 +8,7 @@ pub(crate) mod directory;
 pub(crate) mod fd;
 pub(crate) mod file_pages;
 pub(crate) mod group_stop;
+pub(crate) mod held;
 pub(crate) mod layout;
 pub(crate) mod locks;
 pub(crate) mod memory_policy;

@@ -57,15 +57,18 @@ impl Tables {
     }
 }
 
-/// The removed directories that other nodes still use for a job.
-pub(crate) fn removed_directories(job: JobId) -> Result<Vec<Path>> {
+/// The files and directories that other nodes still use for a job, and that `is_wanted` selects.
+pub(crate) fn held_paths(
+    job: JobId,
+    mut is_wanted: impl FnMut(&Path) -> bool,
+) -> Result<Vec<Path>> {
     let all = super::server()?.exports.lock();
     let exports = all.iter().filter(|(_, it)| it.job.id == job).map(|(_, it)| Ok(it.clone()));
     let (exports, mut found) = (collected(exports)?, Vec::new());
     drop(all);
     for export in exports {
         let handles = collected(export.tables.lock().handles.iter().map(|it| Ok(it.1 .0.clone())))?;
-        for path in handles.iter().map(|it| it.path()).filter(Path::is_removed_directory) {
+        for path in handles.iter().map(|it| it.path()).filter(&mut is_wanted) {
             found.try_reserve(1)?;
             found.push(path);
         }

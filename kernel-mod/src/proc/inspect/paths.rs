@@ -2,8 +2,7 @@
 //!
 //! A regular file that fails this check can stay behind as a remote file. The working directory,
 //! the executable, mapped files, open directories and `O_PATH` descriptors cannot, so they block
-//! the migration, unless a mapped file has merely been deleted, or an open directory
-//! returns to the home.
+//! the migration, unless a mapped file has merely been deleted, or the process returns to the home.
 
 use kapi::{
     fd::file_ref::{FileRef, Revalidate, MAY_EXEC, MAY_READ},
@@ -19,6 +18,7 @@ use crate::proc::{
             opener::{Opener, Unreachable},
             path, terminal,
         },
+        held,
     },
     types::{
         file::{is_proxy, is_writable_shared, writable_holonfs_file},
@@ -48,6 +48,7 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
                 if is_mapped && handle::is_of_home(file, opener.is_at_home) => {}
             Some(Unreachable::Deleted)
                 if object == Object::Directory && directory::is_carried(tree, member) => {}
+            Some(Unreachable::Denied | Unreachable::Hidden) if held::is_at_target(tree, file) => {}
             Some(cause) => obstacles.add(cause.fact(object).about(object)),
             None => {}
         }
@@ -80,8 +81,8 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
             || kernel_file::is_carried(tree, &fd.file)
             || terminal::is_carried(tree, &fd.file);
         let needs_path = path::is_required(&info) || tree.is_relocation && is_named;
-        let has_handle = tree.returns_home && handle::is_directory_of_home(&fd.file);
-        if needs_path && !has_handle && !is_proxy(&fd.file) {
+        let is_held = handle::is_directory_of_home(&fd.file) || held::is_bare_path(&fd.file);
+        if needs_path && !(is_held && tree.returns_home) && !is_proxy(&fd.file) {
             check(Object::Descriptor(fd.fd), &fd.file, path::may(&info), Revalidate::Always);
         }
     }

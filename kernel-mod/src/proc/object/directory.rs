@@ -2,14 +2,18 @@
 //! it for the node on which the process runs, so the process can return there.
 
 use ckpt::object::fs::{Fs, DELETED_SUFFIX};
-use kapi::{fd::file_ref::FileRef, task::current::CurrentTask, Errno, Result};
+use kapi::{
+    fd::file_ref::{FileRef, Revalidate, MAY_EXEC},
+    task::{current::CurrentTask, Task},
+    Result,
+};
 use netproto::JobId;
 
-use super::fd::{handle, path};
-use crate::{
-    fs,
-    proc::types::tree::{Member, ProcessTree},
+use super::{
+    fd::{handle, path, O_PATH},
+    held,
 };
+use crate::proc::types::tree::{Member, ProcessTree};
 
 /// Whether it is an open directory that only the home can take over, by its handle.
 pub(crate) fn is_removed(file: &FileRef) -> bool {
@@ -24,18 +28,21 @@ pub(crate) fn is_carried(tree: &ProcessTree, member: &Member) -> bool {
         && cwd.path().is_ok_and(|path| path.ends_with(DELETED_SUFFIX))
 }
 
-/// Changes to the directory of an image if it is one. The restore helper enters any other.
+/// Changes to the directory of an image if its path does not lead there. The restore helper enters
+/// any other.
 #[inline(never)]
-pub(crate) fn enter_if_removed(current: &CurrentTask, job: JobId, wanted: &Fs) -> Result {
-    if !wanted.cwd.ends_with(DELETED_SUFFIX) {
+pub(crate) fn enter_if_unreachable(current: &CurrentTask, job: JobId, wanted: &Fs) -> Result {
+    const S_IFDIR: u32 = 0o40_000;
+    let is_reachable = || {
+        let found = FileRef::open_no_symlinks(&wanted.cwd, O_PATH, S_IFDIR)?;
+        found.check_reachable(&Task::current()?, MAY_EXEC, Revalidate::IfStale)?;
+        path::is_same(&found, wanted.cwd_inode)
+    };
+    let is_deleted = wanted.cwd.ends_with(DELETED_SUFFIX);
+    if !is_deleted && is_reachable() == Ok(true) {
         return Ok(());
     }
-    for directory in fs::removed_directories(job)? {
-        let file = directory.open_path()?;
-        if path::inode(&file).is_ok_and(|it| it.is_same(wanted.cwd_inode)) {
-            directory.enter(current);
-            return Ok(());
-        }
-    }
-    Err(Errno::ESTALE)
+    let entered = held::find(job, &wanted.cwd, wanted.cwd_inode).map(|it| it.enter(current));
+    // The helper reports why the path cannot be used.
+    entered.or_else(|errno| if is_deleted { Err(errno) } else { Ok(()) })
 }

@@ -10,7 +10,7 @@ use ckpt::{
             unix::Socket,
             Earlier, FileKind, Files,
         },
-        fs::HomeFile,
+        fs::{HomeFile, DELETED_SUFFIX},
         vma::Reopen,
     },
     FreezeImage,
@@ -29,7 +29,7 @@ use crate::{
             copied, fifo, inotify, io_uring, kernel_file, node_socket, path, pipe, remote, socket,
             timerfd, unix_restore, O_PATH,
         },
-        locks,
+        held, locks,
     },
     proc::types::copies::descriptor_id,
 };
@@ -40,7 +40,10 @@ pub(crate) fn open_ahead(current: &CurrentTask, incoming: &Incoming, member: &Me
     if incoming.is_confined() {
         confined::drop_privileges(current, &member.manifest)?;
     }
-    directory::enter_if_removed(current, incoming.process.job, &member.manifest.fs)?;
+    let fs = &member.manifest.fs;
+    if incoming.is_returning() || fs.cwd.ends_with(DELETED_SUFFIX) {
+        directory::enter_if_unreachable(current, incoming.process.job, fs)?;
+    }
     let files = &member.manifest.files;
     let kinds = files.descriptions.iter();
     if incoming.is_exec() {
@@ -283,6 +286,8 @@ fn open_as(incoming: &Incoming, member: &Member, fd: u32, kind: &FileKind) -> Re
 /// Opens a file that exists apart from the process.
 fn open(incoming: &Incoming, kind: &FileKind) -> Result<FileRef> {
     match kind {
+        FileKind::Path(it) if it.flags & O_PATH != 0 && incoming.is_returning() => path::open(it)
+            .or_else(|_| held::find(incoming.process.job, &it.path, it.inode)?.open_path()),
         FileKind::Path(it) => path::open(it),
         FileKind::KernelFile(it) => kernel_file::open(it),
         FileKind::Device(it) => path::open_device(it),

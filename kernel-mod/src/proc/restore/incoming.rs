@@ -202,6 +202,15 @@ impl Incoming {
         }
     }
 
+    /// Whether this node is the job's home, and the tree comes from one that has used its files.
+    pub(super) fn is_returning(&self) -> bool {
+        let is_home = |tables: &Tables| {
+            let job = tables.jobs.get(self.process.job);
+            job.is_ok_and(|it| !it.is_away() && !it.is_relocating())
+        };
+        self.checkpoint.is_none() && job::lock().is_ok_and(|tables| is_home(&tables))
+    }
+
     pub(super) fn open_home_file(&self, wanted: HomeFile) -> Result<FileRef> {
         handle::open(self.process.job, &self.adopted, wanted)
     }

@@ -34,7 +34,7 @@ use crate::{
     proc::{
         object::{
             fd::{copied, path, replaced},
-            file_pages, layout, stores, vdso,
+            file_pages, held, layout, stores, vdso,
         },
         surrogate::{self, record::Record},
         types::outcome::restore_failure,
@@ -63,7 +63,7 @@ pub(crate) fn image(
     }
     let exe = match memory.exe.open {
         Some(open) => incoming.open_home_file(open)?,
-        None => open_same(&memory.exe.path, memory.exe.inode)?,
+        None => open_program(incoming, &memory.exe.path, memory.exe.inode)?,
     };
     let files = open_mapped(incoming, memory)?;
     if incoming.is_confined() {
@@ -165,6 +165,14 @@ fn back_to_surrogate(
     Ok(())
 }
 
+/// Opens the executable or a mapped file.
+fn open_program(incoming: &Incoming, name: &[u8], inode: Inode) -> Result<FileRef> {
+    open_same(name, inode).or_else(|errno| {
+        let held = incoming.is_returning().then(|| held::find(incoming.process.job, name, inode));
+        Ok(held.and_then(Result::ok).ok_or(errno)?.open_internal()?.as_file_ref().clone())
+    })
+}
+
 /// Opens a file with the helper's credentials, which are those of the process, and checks that it
 /// is the file that the source had.
 fn open_same(name: &[u8], inode: Inode) -> Result<FileRef> {
@@ -199,7 +207,7 @@ fn open_mapped(incoming: &Incoming, memory: &Memory) -> Result<Vec<Option<FileRe
         }
         let file = match &last {
             Some((it, file)) if it.path == mapped.path && it.inode == mapped.inode => file.clone(),
-            _ => open_same(&mapped.path, mapped.inode)?,
+            _ => open_program(incoming, &mapped.path, mapped.inode)?,
         };
         last = Some((mapped, file.clone()));
         files.push(Some(file));

@@ -28,7 +28,16 @@ pub(super) fn enter(fs: &Fs, has_copies: bool) -> nix::Result<()> {
             return fchdir(directory);
         }
     }
-    fchdir(open_same(&fs.cwd, fs.cwd_inode)?)
+    let entered = open_same(&fs.cwd, fs.cwd_inode).and_then(fchdir);
+    entered.or_else(|errno| is_entered(fs).then_some(()).ok_or(errno))
+}
+
+/// Whether the module has entered the directory, as it does for a process that returns home.
+fn is_entered(fs: &Fs) -> bool {
+    // Unlike ".", this link needs no permission for the directory.
+    const OWN: &str = "/proc/self/cwd";
+    std::fs::read_link(OWN).is_ok_and(|path| path.as_os_str().as_bytes() == fs.cwd.as_slice())
+        && std::fs::metadata(OWN).is_ok_and(|found| inode_of(&found).is_same(fs.cwd_inode))
 }
 
 /// Symbolic links are not followed, because the source's kernel has resolved all of them.

@@ -11,7 +11,10 @@ use sched_migrate::{
 
 use super::Findings;
 use crate::proc::{
-    object::fd::{self, dump, handle, kernel_file, path, sigio},
+    object::{
+        fd::{self, dump, handle, kernel_file, path, sigio},
+        held,
+    },
     types::{
         file::{has_sigio, is_proxy},
         process::Outline,
@@ -38,6 +41,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
         let fact = match fd::blocker_if_shared(&fd.file, &info) {
             Some(fact) => Some(fact).filter(|_| findings.purpose == Purpose::Exec),
             None if moves_home && handle::is_directory_of_home(&fd.file) => None,
+            None if moves_home && held::is_bare_path(&fd.file) => None,
             None => unsupported(&fd.file, &info),
         };
         if let Some(fact) = fact {

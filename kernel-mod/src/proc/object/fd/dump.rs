@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     proc::{
-        object::{address, directory},
+        object::{address, directory, held},
         types::{
             outcome::{DumpError, DumpResult},
             tree::{Member, ProcessTree},
@@ -146,7 +146,7 @@ fn blocked(fd: &Fd, unreachable: Option<Unreachable>) -> DumpError {
 /// pinned files, whose locks would outlast it.
 pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
     let polls = tree.all.iter().any(has_epoll);
-    let ProcessTree { all, sharing, is_relocation, .. } = tree;
+    let ProcessTree { all, sharing, is_relocation, returns_home, .. } = tree;
     for member in all {
         let mut fds = core::mem::take(&mut member.snapshot.outline.fds);
         fds.retain(|Fd { file, .. }| {
@@ -165,6 +165,7 @@ pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
                 || sharing.is_pinned(file)
                 // Sharing it cannot be undone, and the other reference may be gone by then.
                 || client::regular_of(file).is_some() && !sharing.is_private(file)
+                || *returns_home && held::is_bare_path(file)
                 || directory::is_removed(file);
             sharing.is_first_holder(member, file) && !is_created && !is_late
         });
@@ -327,6 +328,9 @@ impl<'a> Frozen<'a> {
         let is_prepared = |kind: &FileKind| prepared.files.prepared(fd.fd, kind).is_some();
         let has_handle =
             || handle::is_of_home(file, opener.is_at_home) || handle::is_directory_of_home(file);
+        if self.tree.returns_home && held::is_bare_path(file) {
+            return Ok(path::named(file, &info, file.path()?)?);
+        }
         let is_removed = self.tree.returns_home && directory::is_removed(file);
         let is_shared = client::proxy_of(file).is_some();
         let mut is_alone = self.tree.sharing.is_private(file) && !is_shared;
