@@ -466,6 +466,8 @@ u32 kpi_bprm_envc(struct linux_binprm *bprm);
 /* Makes the new program non-dumpable. */
 void kpi_bprm_set_nondumpable(struct linux_binprm *bprm);
 /* Point of no return: an empty address space. */
+/* Loads the caller's present program instead, which executes `path` before any of its own code. */
+int kpi_bprm_postpone(struct linux_binprm *bprm, const u8 *path, size_t len);
 int kpi_bprm_begin(struct linux_binprm *bprm, u32 personality);
 int kpi_bprm_start(struct linux_binprm *bprm, u64 ip, u64 rbx, u64 r12);
 int kpi_exe_set(struct kpi_file *exe); /* own */

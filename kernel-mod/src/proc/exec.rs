@@ -101,6 +101,9 @@ pub(crate) fn exec(current: &CurrentTask, bprm: &Bprm<'_>) -> Result {
     if needs_home && is_guarded && !syscall_guard::is_vfork_child() {
         return Err(guard::hold_exec());
     }
+    if needs_home && is_guarded && postpone(bprm, &path).is_ok() {
+        return Ok(());
+    }
     let chosen = if needs_home {
         let moves =
             || if homeward::request_return(SetId) { Errno::ERESTARTNOINTR } else { Errno::EPERM };
@@ -133,6 +136,17 @@ pub(crate) fn exec(current: &CurrentTask, bprm: &Bprm<'_>) -> Result {
             count_fallback(&mut proc.tables.lock(), &chosen);
             Err(stay)
         }
+    }
+}
+
+/// Ends a `vfork`, whose child cannot move, and has the child repeat the exec. That takes its whole
+/// tree home. Placed there alone, the program would keep the rest from returning.
+#[inline(never)]
+fn postpone(bprm: &Bprm<'_>, path: &[u8]) -> Result {
+    match () {
+        () if bprm.is_called_by_name() => bprm.postpone(&bprm.name()?),
+        () if is_openable_path(path) && !bprm.is_emulator() => bprm.postpone(path),
+        () => Err(Errno::ENOENT),
     }
 }
 

@@ -9,11 +9,11 @@ import sys
 from guard_calls import machine
 from stage import AS_USER, Actor, eventually, job, process, sh
 
-STAYING = ["commands()", "set_id_with_socket()",
-           "relatives()", "connects(port)", "event_loop()", "locked_mapping()",
+STAYING = ["commands()", "relatives()", "connects(port)", "event_loop()", "locked_mapping()",
            "progress_report()", "reloads()", "with_daemon(False, os.getuid)"]
 # Each with a part of its event's reason and object.
 RETURNING = {
+    "set_id_with_socket()": "node-state: execve",
     "with_state_from_away()": "ipc: mq_unlink missing",
     "in_removed_directory()": "ipc: mq_unlink missing",
     "with_removed_directory()": "ipc: mq_unlink missing",

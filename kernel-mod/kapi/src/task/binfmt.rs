@@ -162,6 +162,15 @@ impl Bprm<'_> {
         unsafe { raw::kpi_bprm_set_nondumpable(self.0.as_ptr()) }
     }
 
+    /// Has the exec load the caller's present program instead. None of its code runs: the process
+    /// executes `path` at once, with the same arguments and environment, and exits with 126 if that
+    /// fails. After a success, the [`Loader`] must return that.
+    pub fn postpone(&self, path: &[u8]) -> Result {
+        // SAFETY: a live exec, before `begin`; a buffer of that length.
+        Errno::check(unsafe { raw::kpi_bprm_postpone(self.0.as_ptr(), path.as_ptr(), path.len()) })
+            .map(drop)
+    }
+
     /// Arguments and environment.
     pub fn strings(&self, len_max: usize) -> Result<Strings> {
         // The limit is megabytes, which would take longer to clear than the rest of an exec.
