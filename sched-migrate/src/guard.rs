@@ -171,10 +171,16 @@ pub trait Caller {
     fn is_near_descriptor_limit(&self) -> bool;
     /// The same for the processes or the threads of its tree.
     fn is_near_task_limit(&self) -> bool;
-    /// The bytes of anonymous shared memory of this node that it maps.
+    /// The bytes of anonymous shared memory of this node that its tree maps.
     fn shared_len(&self) -> u64;
     /// Whether it is the main thread of a process that has others.
     fn leads_other_threads(&self) -> bool;
+    /// Whether its process has further threads.
+    fn has_other_threads(&self) -> bool;
+    /// Whether it has children.
+    fn has_children(&self) -> bool;
+    /// Whether the process with this ID has children in its process group, and does not lead that.
+    fn would_leave_children(&self, pid: u32) -> bool;
     /// A request that one of its io_uring instances has queued, counted from the queue's head.
     fn queued(&self, ring: u32, is_registered: bool, index: u32) -> Option<RingRequest>;
     /// Fills a buffer from its memory. Returns false if that is not readable.

@@ -68,8 +68,7 @@ calls! {
     // Credentials.
     Local => {
         getuid = 102, getgid = 104, geteuid = 107, getegid = 108, getgroups = 115, getresuid = 118,
-        getresgid = 120, setuid = 105, setgid = 106, setreuid = 113, setregid = 114,
-        setresuid = 117, setresgid = 119, setfsuid = 122, setfsgid = 123, capset = 126,
+        getresgid = 120,
     }
     // Signals, clocks and timers. A job has its home's clocks on every node.
     Local => {
@@ -86,7 +85,7 @@ calls! {
     // Open files, on which holonfs and remote files give the home's results.
     Local => {
         pwrite64 = 18, pwritev = 296, pread64 = 17, preadv = 295, lseek = 8, close = 3,
-        close_range = 436, dup = 32, dup2 = 33, dup3 = 292, pipe = 22, pipe2 = 293, fstat = 5,
+        dup = 32, dup2 = 33, dup3 = 292, pipe = 22, pipe2 = 293, fstat = 5,
         fsync = 74, fdatasync = 75, sync_file_range = 277, fadvise64 = 221, readahead = 187,
         getdents = 78, getdents64 = 217, getcwd = 79, fchdir = 81, poll = 7, ppoll = 271,
         select = 23, pselect6 = 270, write = 1, read = 0, readv = 19,
@@ -137,7 +136,9 @@ calls! {
         arch_prctl = 158, timerfd_create = 283, seccomp = 317, landlock_restrict_self = 446,
         setgroups = 116, sched_setscheduler = 144, sched_setparam = 142, sched_setattr = 314,
         sched_setaffinity = 203, ptrace = 101, process_vm_readv = 310, process_vm_writev = 311,
-        mbind = 237, set_mempolicy = 238, migrate_pages = 256, move_pages = 279,
+        mbind = 237, set_mempolicy = 238, migrate_pages = 256, move_pages = 279, close_range = 436,
+        setuid = 105, setgid = 106, setreuid = 113, setregid = 114, setresuid = 117,
+        setresgid = 119, setfsuid = 122, setfsgid = 123, capset = 126,
     }
     Relatives => {
         getppid = 110, getpgrp = 111, getpgid = 121, getsid = 124, setpgid = 109, setsid = 112,

@@ -54,7 +54,8 @@ fn pins(caller: &dyn Caller) -> Verdict {
 
 fn stays_movable(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {
     const SCHED_RESET_ON_FORK: u32 = 0x4000_0000;
-    let [first, second, _, fourth, ..] = args.map(int);
+    const CLOSE_RANGE_UNSHARE: u32 = 2;
+    let [first, second, third, fourth, ..] = args.map(int);
     match call {
         // Execute-only memory takes a protection key.
         Call::mprotect => args[2] != PROT_EXEC,
@@ -71,7 +72,19 @@ fn stays_movable(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {
         Call::landlock_restrict_self => second == 0,
         Call::setgroups => {
             usize::try_from(first).is_ok_and(|count| count <= netproto::msg::fs::GROUPS_MAX)
+                && !caller.has_other_threads()
         }
+        // These change one thread, and a move needs all to be alike.
+        Call::setuid
+        | Call::setgid
+        | Call::setreuid
+        | Call::setregid
+        | Call::setresuid
+        | Call::setresgid
+        | Call::setfsuid
+        | Call::setfsgid
+        | Call::capset => !caller.has_other_threads(),
+        Call::close_range => third & CLOSE_RANGE_UNSHARE == 0 || !caller.has_other_threads(),
         Call::exit => !caller.leads_other_threads(),
         Call::mbind | Call::set_mempolicy => memory_policy::stays_movable(call, args, caller),
         Call::migrate_pages | Call::move_pages => true,
@@ -149,10 +162,15 @@ fn clone(flags: u64, exit_signal: u64, caller: &dyn Caller) -> Verdict {
 
 fn prctl(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     const SET_PDEATHSIG: u32 = 1;
+    const SET_NO_NEW_PRIVS: u32 = 38;
     const GET_AUXV: u32 = 0x4155_5856;
     const SET_VMA: u32 = 0x5356_4d41;
     match int(args[0]) {
         SET_PDEATHSIG => relatives::check(Call::prctl, args, caller),
+        // A restored child would inherit the flag.
+        SET_NO_NEW_PRIVS if caller.has_children() => pins(caller),
+        // These are credentials of one thread.
+        8 | 24 | 28 | 47 if caller.has_other_threads() => pins(caller),
         // State that migrates: the dumpable flag, kept capabilities, the name, the bounding set,
         // secure bits, timer slack, the subreaper flag, `no_new_privs`, huge pages, ambient
         // capabilities, MDWE, timer IDs and the futex hash.

@@ -3,7 +3,7 @@
 use super::{
     calls::Call,
     int, Caller, Cause, Forward, Syscall,
-    Verdict::{self, Home, Local},
+    Verdict::{self, Home, Local, PreferHome},
 };
 
 /// The process group or the session of a process.
@@ -84,17 +84,24 @@ fn forward(request: Request) -> Verdict {
 pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     const P_PGID: u32 = 2;
     const SIGNAL_MAX: u64 = 64;
+    const PIDFD_THREAD: u32 = 0o200;
     let [first, second, third, ..] = args.map(int);
     let of_self = |pid| if pid == 0 { Local } else { process(pid, caller) };
     let or_own = |pid| if pid == 0 { caller.pid() } else { pid };
     let thread = Target::Thread { id: second, process: first };
     let splits = |step| caller.is_balanced() && caller.splits_shared_state(step);
     let leads = || [first, second].map(or_own) == [caller.pid(); 2];
-    let pins = Verdict::PreferHome(Cause::Pins);
+    let leaves = |pid| caller.is_balanced() && caller.would_leave_children(pid);
+    let pins = PreferHome(Cause::Pins);
     match call {
         Call::exit_group if splits(Detachment::Exit) => pins,
         Call::setsid if splits(Detachment::NewGroup) => pins,
         Call::setpgid if leads() && splits(Detachment::NewGroup) => pins,
+        // A restore could not put the children into a group that their parent is not in.
+        Call::setsid if leaves(caller.pid()) => PreferHome(Cause::JobControl),
+        Call::setpgid if leaves(or_own(first)) => PreferHome(Cause::JobControl),
+        Call::pidfd_open if second & PIDFD_THREAD != 0 && caller.is_balanced() => pins,
+        Call::timer_create if caller.is_balanced() && !is_movable_clock(first, caller) => pins,
         // The first two stand for `CLONE_PARENT` and `PR_SET_PDEATHSIG`.
         Call::clone | Call::prctl | Call::getppid | Call::setsid if caller.has_parent_here() => {
             Local
@@ -184,6 +191,14 @@ const IOPRIO_WHO_PROCESS: u32 = 1;
 fn cpu_clock_owner(clock: u32) -> Option<u32> {
     const OF_DESCRIPTOR: u32 = 3;
     (i32::try_from(clock).is_err() && clock & 7 != OF_DESCRIPTOR).then_some(!clock >> 3)
+}
+
+/// Whether a timer on this clock can move. One on a process elsewhere needs the home anyway.
+fn is_movable_clock(clock: u32, caller: &dyn Caller) -> bool {
+    const OF_THREAD: u32 = 4;
+    const ALARM_CLOCKS: [u32; 2] = [8, 9];
+    let is_other = |pid| clock & OF_THREAD == 0 && pid != caller.pid() && caller.runs_here(pid);
+    !ALARM_CLOCKS.contains(&clock) && !cpu_clock_owner(clock).is_some_and(is_other)
 }
 
 fn process(id: u32, caller: &dyn Caller) -> Verdict {
@@ -292,6 +307,11 @@ mod tests {
         assert_eq!(verdict("setpgid", &[0, 20]), forward(Request::Lead(Membership::Group)));
         assert_eq!(verdict("setpgid", &[21, 0]), Local);
         assert_eq!(verdict("setpgid", &[21, 7]), forward(Request::Join { pid: 21, group: 7 }));
+    }
+
+    #[test]
+    fn a_descendant_leaves_its_children_in_a_group_only_at_home() {
+        assert_eq!(verdict("setpgid", &[22, 0]), PreferHome(Cause::JobControl));
     }
 
     #[test]

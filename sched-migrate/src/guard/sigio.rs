@@ -1,6 +1,6 @@
 //! The calls that set up signal-driven I/O. A proxy sends no signals, so they need the real file.
 
-use super::{calls::Call, int, Caller, Cause, FileClass, Verdict};
+use super::{calls::Call, files::FileType, int, Caller, Cause, FileClass, Verdict};
 
 /// The status flag that makes a file send signals.
 pub const O_ASYNC: u32 = 0o20_000;
@@ -8,8 +8,9 @@ pub const O_ASYNC: u32 = 0o20_000;
 const F_SETFL: u32 = 4;
 /// `F_SETOWN`, `F_GETOWN`, `F_SETSIG`, `F_GETSIG`, `F_SETOWN_EX` and `F_GETOWN_EX`.
 const FCNTLS: [u32; 6] = [8, 9, 10, 11, 15, 16];
-/// `FIOASYNC`, `FIOSETOWN`, `SIOCSPGRP`, `FIOGETOWN` and `SIOCGPGRP`.
-const IOCTLS: [u32; 5] = [0x5452, 0x8901, 0x8902, 0x8903, 0x8904];
+const FIOASYNC: u32 = 0x5452;
+/// That, `FIOSETOWN`, `SIOCSPGRP`, `FIOGETOWN` and `SIOCGPGRP`.
+const IOCTLS: [u32; 5] = [FIOASYNC, 0x8901, 0x8902, 0x8903, 0x8904];
 
 /// The verdict if the call reads or changes how a file on another node sends signals.
 pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<Verdict> {
@@ -28,7 +29,13 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<
         Call::dup2 | Call::dup3 if is_on(second) => (second, preferred),
         _ => return None,
     };
-    matches!(caller.file(fd), FileClass::Remote | FileClass::Terminal).then_some(verdict)
+    if matches!(caller.file(fd), FileClass::Remote | FileClass::Terminal) {
+        return Some(verdict);
+    }
+    // Of the files that this node has opened, only a socket pair can move with the flag.
+    let sets_flag = matches!((call, second), (Call::fcntl, F_SETFL) | (Call::ioctl, FIOASYNC));
+    let stays = || caller.descriptor(fd, None).is_some_and(|it| it.kind != FileType::Socket);
+    (sets_flag && caller.is_balanced() && stays()).then_some(Verdict::PreferHome(Cause::Pins))
 }
 
 /// The verdict if the call gives a file an owner that this node's kernel may not find by its ID.

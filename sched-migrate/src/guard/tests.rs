@@ -116,6 +116,18 @@ impl Caller for Fake<'_> {
         self.is_full
     }
 
+    fn has_other_threads(&self) -> bool {
+        self.is_full
+    }
+
+    fn has_children(&self) -> bool {
+        self.is_full
+    }
+
+    fn would_leave_children(&self, pid: u32) -> bool {
+        pid == 22
+    }
+
     fn shared_len(&self) -> u64 {
         if self.is_full {
             SHARED_LEN_MAX
@@ -193,7 +205,15 @@ fn the_home_tells_its_ticks() {
 
 #[test]
 fn a_balanced_job_returns_before_it_becomes_unable_to() {
-    let calls: [(_, &[u64], _); 11] = [
+    let calls: [(_, &[u64], _); 19] = [
+        ("setfsuid", &[], true),
+        ("prctl", &[8, 1], true),
+        ("prctl", &[38, 1], true),
+        ("close_range", &[3, 9, 2], true),
+        ("timer_create", &[8], false),
+        ("timer_create", &[!21 << 3 | 2], false),
+        ("pidfd_open", &[20, 0o200], false),
+        ("fcntl", &[FILE, 4, 0o20_000], false),
         ("openat", &[], true),
         ("accept4", &[PIPE], true),
         ("fork", &[], true),

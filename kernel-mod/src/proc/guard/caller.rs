@@ -1,21 +1,25 @@
 //! Answers the questions of the system call table about the calling process.
 
+use alloc::vec::Vec;
+
 use ckpt::{
     limits::{FDS_MAX, MEMBERS_MAX, THREADS_MAX, VMAS_MAX},
     object::memory_policy::{MemoryPolicies, Policy},
 };
 use kapi::{
     fd::file_ref::FileRef,
-    mm::{memory_policy, Mm},
+    mm::memory_policy,
     task::{
+        relatives::Relative,
         syscall_guard::{self, Current, FdClass},
         Task,
     },
     uaccess, Errno,
 };
 use netproto::GlobalPid;
-use sched_migrate::guard::{
-    files::Descriptor, relatives::Detachment, Caller, FileClass, RingRequest,
+use sched_migrate::{
+    guard::{files::Descriptor, relatives::Detachment, Caller, FileClass, RingRequest},
+    table::Table,
 };
 
 use super::root_of_tree;
@@ -33,6 +37,13 @@ const fn near(limit: usize) -> usize {
 fn home_has_version(version: u32) -> bool {
     let home = job::lock().ok().and_then(|tables| Some(tables.jobs.current()?.0.home));
     home.and_then(net::peer).is_some_and(|(_, info, _)| info.module_version >= version)
+}
+
+/// The main threads of the caller's tree. Empty if they cannot be listed.
+fn processes_of_tree() -> Vec<Relative> {
+    let mut all = root_of_tree().and_then(|it| it.0.relatives(THREADS_MAX)).unwrap_or_default();
+    all.retain(|it| it.is.pid == it.is.tid);
+    all
 }
 
 /// A process away from home that is making a system call.
@@ -121,9 +132,30 @@ impl Caller for Guest<'_> {
     }
 
     fn shared_len(&self) -> u64 {
-        let mappings = Mm::current().and_then(|mm| mm.vmas(VMAS_MAX).ok()).unwrap_or_default();
-        let shared = mappings.iter().filter(|it| it.file.as_ref().is_some_and(FileRef::is_segment));
-        shared.map(|it| it.end - it.start).sum()
+        let mut lengths = Table::new();
+        for Relative { task, .. } in processes_of_tree() {
+            let mappings = task.mm().and_then(|mm| mm.vmas(VMAS_MAX)).unwrap_or_default();
+            for file in mappings.iter().flat_map(|it| &it.file).filter(|it| it.is_segment()) {
+                if lengths.insert(file.identity(), file.info().size).is_err() {
+                    return u64::MAX;
+                }
+            }
+        }
+        lengths.iter().map(|(_, len)| *len).sum()
+    }
+
+    fn has_other_threads(&self) -> bool {
+        self.0.ids().threads > 1
+    }
+
+    fn has_children(&self) -> bool {
+        processes_of_tree().iter().any(|it| it.is.parent == self.pid())
+    }
+
+    fn would_leave_children(&self, pid: u32) -> bool {
+        let all = processes_of_tree();
+        let group = all.iter().find(|it| it.is.pid == pid).map_or(pid, |it| it.is.group);
+        group != pid && all.iter().any(|it| it.is.parent == pid && it.is.group == group)
     }
 
     fn leads_other_threads(&self) -> bool {
