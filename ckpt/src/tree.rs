@@ -1,7 +1,7 @@
 //! A process tree: a process, the *root*, with its descendants. Its image has a manifest for each
 //! member, parents before their children, and later a freeze image for each in the same order.
 
-use alloc::vec::Vec;
+use alloc::{collections::TryReserveError, vec::Vec};
 
 use crate::error::{DecodeError, Field};
 use crate::id::Pid;
@@ -135,6 +135,12 @@ impl ProcessIds {
             .is_some_and(|first| first.session == self.session && creators.all(|it| it == first))
     }
 
+    /// Whether it is in the group of a session leader for which [`adopt_orphans`] has added an
+    /// entry, as a daemon is that has forked twice.
+    pub fn is_in_group_of_lost_leader(&self, all: &[Self]) -> bool {
+        all.iter().skip(1).any(|it| it.pid == self.group && it.parent == LOST)
+    }
+
     /// Whether a descendant is still in the group `former`, which the root has left to lead its own
     /// group or session. It gets there again if the root forks its line before it leaves.
     pub fn has_stayed_in(&self, former: Pid, all: &[Self]) -> bool {
@@ -143,6 +149,29 @@ impl ProcessIds {
         let has_left = root.group == root.pid && find(former).is_none();
         has_left && self.group == former && (parent == root || parent.group == former)
     }
+}
+
+/// The parent in the entry for a session leader that has exited.
+const LOST: Pid = Pid(0);
+
+/// Gives each orphan the parent from which it inherits its session in a restore. That is the root,
+/// which comes first, or the session's leader. One that has exited gets an entry at the end, for
+/// the temporary process that takes its place. An orphan whose session cannot be recreated keeps
+/// [`INIT`].
+pub fn adopt_orphans(all: &mut Vec<ProcessIds>, zombies: &[Pid]) -> Result<(), TryReserveError> {
+    for index in 1..all.len() {
+        let (root, ProcessIds { pid, parent, session, .. }) = (all[0], all[index]);
+        let is_of_root = [pid, root.session].contains(&session);
+        if parent != INIT || !is_of_root && (session <= INIT || zombies.contains(&session)) {
+            continue;
+        }
+        all[index].parent = if is_of_root { root.pid } else { session };
+        if !is_of_root && all.iter().all(|it| it.pid != session) {
+            all.try_reserve(1)?;
+            all.push(ProcessIds { pid: session, parent: LOST, group: session, session });
+        }
+    }
+    Ok(())
 }
 
 /// Whether a member is in the group that the root has left: see [`ProcessIds::has_stayed_in`].

@@ -30,6 +30,10 @@ u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct k
 		  u32 count_max);
 bool kpi_task_is_within(struct task_struct *task, struct task_struct *root); /* it, or below it */
 bool kpi_task_in_tree(struct task_struct *task, struct task_struct *root); /* of its tree */
+struct kpi_companion;
+/* Makes an orphan a part of the tree of another child of the init. NULL without memory. */
+struct kpi_companion *kpi_companion_add(struct task_struct *orphan, struct task_struct *root);
+void kpi_companion_remove(struct kpi_companion *companion);
 struct task_struct *kpi_task_parent(struct task_struct *task); /* a reference, or NULL */
 void kpi_bypass_subreapers(void); /* own: when its parent ends, no subreaper gets it */
 u64 kpi_task_own_pages(struct task_struct *task);

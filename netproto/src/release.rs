@@ -2,13 +2,16 @@
 
 /// The *cluster version* of this release, which modules exchange in their handshake. It covers all
 /// formats that nodes exchange, and increases by one with each release that extends them.
-pub const VERSION: u32 = 10;
+pub const VERSION: u32 = 11;
 
 /// The first version that accepts [`crate::wire::DatagramKind::Pages`].
 pub const PAGES: u32 = 10;
 
 /// The first version that knows [`crate::msg::migrate::Progress`].
 pub const PROGRESS: u32 = 10;
+
+/// The first version that restores the orphans of a tree in groups and sessions of their own.
+pub const COMPANIONS: u32 = 11;
 
 /// The first version that supports rolling upgrades.
 const FIRST_ROLLING: u32 = 8;

@@ -249,6 +249,28 @@ impl Failure {
         }
     }
 
+    /// Whether the cause ends without any action of the process, and is not a lack of memory or the
+    /// loss of a node. A process that needs the move can therefore wait for another attempt.
+    pub const fn passes(self) -> bool {
+        matches!(
+            self,
+            Self::Busy
+                | Self::Timeout
+                | Self::Aborted
+                | Self::Unknown
+                | Self::Fetching
+                | Self::NotStopped
+                | Self::Traced
+                | Self::BeingMoved
+                | Self::TooMany
+                | Self::BeingLookedAt
+                | Self::ChangesTooFast
+                | Self::Stopped
+                // The target's daemon, which provides the restore helper, is not running.
+                | Self::Helper { step: Step::Fork, errno: errno::ENOENT }
+        )
+    }
+
     /// Whether the target may have failed only because the process changed after its manifest was
     /// taken.
     pub(crate) const fn may_be_outdated(self) -> bool {

@@ -31,6 +31,33 @@ pub struct Relative {
     pub is: raw::kpi_relative,
 }
 
+/// Makes an orphan and its descendants a part of another tree, until this is dropped.
+pub struct Companion {
+    entry: NonNull<raw::kpi_companion>,
+    _tasks: [Task; 2],
+}
+
+// SAFETY: the entry does not change, and the shim's list has a lock.
+unsafe impl Send for Companion {}
+// SAFETY: as above.
+unsafe impl Sync for Companion {}
+
+impl Companion {
+    /// It has an effect only while both tasks are children of the same init.
+    pub fn new(orphan: &Task, root: &Task) -> Result<Self> {
+        // SAFETY: live tasks, whose references we keep for as long as the entry.
+        let entry = NonNull::new(unsafe { raw::kpi_companion_add(orphan.as_raw(), root.as_raw()) });
+        Ok(Self { entry: entry.ok_or(Errno::ENOMEM)?, _tasks: [orphan.clone(), root.clone()] })
+    }
+}
+
+impl Drop for Companion {
+    fn drop(&mut self) {
+        // SAFETY: our entry, which is not used again.
+        unsafe { raw::kpi_companion_remove(self.entry.as_ptr()) }
+    }
+}
+
 impl Task {
     /// The threads of its tree, grouped by process. Parents come before their children, and main
     /// threads before the others. `E2BIG` if there are more than `count_max`.

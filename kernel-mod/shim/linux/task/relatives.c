@@ -3,8 +3,10 @@
 #include <linux/mm.h>
 #include <linux/pid_namespace.h>
 #include <linux/posix-timers.h>
+#include <linux/rculist.h>
 #include <linux/sched/signal.h>
 #include <linux/sched/task.h>
+#include <linux/slab.h>
 
 #include "job_namespaces.h"
 #include "kpi.h"
@@ -51,7 +53,56 @@ static bool owns_group(struct task_struct *root)
 	return true;
 }
 
-/* A tree whose root is a child of the init includes the orphans of the root's process group. */
+/* The caller of kpi_companion_add() holds references to both tasks. */
+struct kpi_companion {
+	struct list_head node;
+	struct rcu_head rcu;
+	const struct signal_struct *orphan, *root; /* only compared */
+};
+
+static LIST_HEAD(companions);
+static DEFINE_SPINLOCK(companions_lock);
+
+struct kpi_companion *kpi_companion_add(struct task_struct *orphan, struct task_struct *root)
+{
+	struct kpi_companion *new = kzalloc(sizeof(*new), GFP_KERNEL);
+
+	if (!new)
+		return NULL;
+	new->orphan = orphan->signal;
+	new->root = root->signal;
+	guard(spinlock)(&companions_lock);
+	list_add_rcu(&new->node, &companions);
+	return new;
+}
+
+void kpi_companion_remove(struct kpi_companion *companion)
+{
+	scoped_guard(spinlock, &companions_lock)
+		list_del_rcu(&companion->node);
+	kfree_rcu(companion, rcu);
+}
+
+static bool is_companion(const struct task_struct *orphan, const struct task_struct *root)
+{
+	const struct kpi_companion *it;
+
+	list_for_each_entry_rcu(it, &companions, node)
+		if (it->orphan == orphan->signal && it->root == root->signal)
+			return true;
+	return false;
+}
+
+static bool is_orphan_of_group(struct task_struct *orphan, struct task_struct *root)
+{
+	return task_pgrp(orphan) == task_pgrp(root) &&
+	       orphan->group_leader->start_time > root->start_time && owns_group(root);
+}
+
+/*
+ * A tree whose root is a child of the init includes the orphans of the root's process group, and
+ * its companions.
+ */
 bool kpi_task_in_tree(struct task_struct *task, struct task_struct *root)
 {
 	guard(rcu)();
@@ -61,9 +112,8 @@ bool kpi_task_in_tree(struct task_struct *task, struct task_struct *root)
 		if (same_thread_group(task, root))
 			return true;
 		if (parent == rcu_access_pointer(root->real_parent))
-			return is_orphan(task) && task_pgrp(task) == task_pgrp(root) &&
-			       task->group_leader->start_time > root->start_time &&
-			       owns_group(root);
+			return is_orphan(task) &&
+			       (is_orphan_of_group(task, root) || is_companion(task, root));
 		task = parent;
 	}
 	return false;

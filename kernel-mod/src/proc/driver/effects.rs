@@ -24,7 +24,7 @@ use crate::{
             outgoing::{Outgoing, OUTGOING},
         },
         exec::retry,
-        migrate::{finish::remove_outgoing, source},
+        migrate::{finish::remove_outgoing, homeward, source},
         runtime::{
             self,
             residents::{SPACES, WITHOUT_SURROGATE},
@@ -347,6 +347,9 @@ fn report(proc: &Runtime, report: &Report) {
         // After a failed move home, a grace period would undo the backoff of the next attempts.
         if report.result.is_err() && outgoing.kind == ImageKind::Live && !outgoing.is_homeward() {
             fs::begin_grace(report.process.job);
+        }
+        if let (Err(failure), true) = (report.result, outgoing.is_homeward()) {
+            homeward::note_failure(report.process.job, failure);
         }
         remove_outgoing(proc, report.process);
     }

@@ -5,8 +5,13 @@ use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ckpt::Manifest;
 use kapi::{
-    alloc::shared, keyed::Keyed, lock_class, module::ModuleRef, task::Task, wait::Mode, Errno,
-    Mutex, Result, SpinLock, WaitQueue,
+    alloc::shared,
+    keyed::Keyed,
+    lock_class,
+    module::ModuleRef,
+    task::{relatives::Companion, Task},
+    wait::Mode,
+    Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{msg::migrate::ImageKind, AttemptId, GlobalPid, SpaceId};
 use sched_migrate::{table::Table, Failure};
@@ -124,13 +129,14 @@ pub(crate) struct Outgoing {
     pub(crate) were_writers_counted: AtomicBool,
     control: SpinLock<Control>,
     wake: WaitQueue,
+    _companions: Vec<Companion>,
     _hold: ModuleRef,
 }
 
 /// Whether an exec is placed, a running process tree migrates, or a job is saved.
 pub(crate) enum OutgoingKind {
     Exec(Arc<SavedExec>),
-    Tree { is_adopted: bool, cause: Cause },
+    Tree { is_adopted: bool, cause: Cause, companions: Vec<Companion> },
     Checkpoint { cause: Cause },
 }
 
@@ -152,11 +158,15 @@ impl Outgoing {
         kind: OutgoingKind,
     ) -> Result<Arc<Self>> {
         let is_checkpoint = matches!(kind, OutgoingKind::Checkpoint { .. });
+        let mut kept = Vec::new();
         let (saved_exec, is_adopted, cause) = match kind {
             OutgoingKind::Exec(saved_exec) => {
                 (Some(saved_exec), false, Cause::Requested { by: ROOT, target: None })
             }
-            OutgoingKind::Tree { is_adopted, cause } => (None, is_adopted, cause),
+            OutgoingKind::Tree { is_adopted, cause, companions } => {
+                kept = companions;
+                (None, is_adopted, cause)
+            }
             OutgoingKind::Checkpoint { cause } => (None, true, cause),
         };
         let kind = if saved_exec.is_some() { ImageKind::Exec } else { ImageKind::Live };
@@ -182,6 +192,7 @@ impl Outgoing {
             were_writers_counted: AtomicBool::new(false),
             control: SpinLock::new(lock_class!(c"holon-stopping"), Control::default())?,
             wake: WaitQueue::new()?,
+            _companions: kept,
             _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         })
     }

@@ -1,10 +1,11 @@
 //! Detects the call with which a daemon leaves its tree while it still shares state with it.
-//! Afterwards neither of them could return home.
+//! Afterwards they could return home only as [companions](crate::proc::migrate::companions), which
+//! a home with release 0.3.0 cannot restore.
 //!
 //! A process leaves once it is both an orphan and outside the root's group. Only the second of
 //! these steps counts, because servers such as PostgreSQL give every child a session.
 
-use ckpt::limits::{FDS_MAX, THREADS_MAX, VMAS_MAX};
+use ckpt::limits::THREADS_MAX;
 use kapi::{
     alloc::collected,
     fd::{file_locks::Locks, file_ref::FileRef},
@@ -17,10 +18,7 @@ use kapi::{
 use sched_migrate::{guard::relatives::Detachment, table::Table};
 
 use super::root_of_tree;
-use crate::proc::{
-    object::fd,
-    types::file::{is_proxy, is_writable_shared},
-};
+use crate::proc::{migrate::companions::each_file, object::fd, types::file::is_proxy};
 
 /// Whether this step of the calling process, whose ID is `pid`, is such a call.
 #[inline(never)]
@@ -56,16 +54,6 @@ pub(super) fn splits_shared_state(pid: u32, step: Detachment) -> Result<bool> {
         })?;
     }
     Ok(is_shared)
-}
-
-/// Visits the open files of a process, and then (with `true`) its writable shared mappings. One
-/// that has just exited has none.
-#[inline(never)]
-fn each_file(task: &Task, mut visit: impl FnMut(&FileRef, bool) -> Result) -> Result {
-    task.fds(FDS_MAX).unwrap_or_default().iter().try_for_each(|fd| visit(&fd.file, false))?;
-    let mappings = task.mm().and_then(|mm| mm.vmas(VMAS_MAX)).unwrap_or_default();
-    let shared = mappings.iter().filter(|it| is_writable_shared(it));
-    shared.flat_map(|it| &it.file).try_for_each(|file| visit(file, true))
 }
 
 /// Whether a tree cannot return while a process outside it has this file open too.

@@ -25,7 +25,7 @@ use crate::{
         runtime::rpc::lowest_version,
         surrogate::record::RECORDS,
         types::{
-            cause::Cause,
+            cause::{Cause, ROOT},
             copies::OpenFiles,
             file::writable_holonfs_file,
             sharing::Sharing,
@@ -50,24 +50,28 @@ pub(crate) fn snapshot(
     cause: Cause,
     is_away: IsAway,
 ) -> Result<Box<ProcessTree>> {
+    let (home, is_at_home, is_balanced, user) =
+        job::lock()?.jobs.get(root.job).map(|it| (it.home, !it.is_away(), it.balance, it.user))?;
+    let must_return = cause == Cause::Homeward && is_balanced;
     let requester = match cause {
         Cause::Requested { by, .. }
         | Cause::Balancing { owner: by, .. }
         | Cause::Relocation { by, .. } => Some(by),
-        Cause::Homeward => None,
+        // The balancer has moved the tree with these rights, whichever users it has by now.
+        Cause::Homeward => (must_return && user == ROOT).then_some(ROOT),
     };
     let is_automatic = matches!(cause, Cause::Balancing { .. });
     let is_relocation = matches!(cause, Cause::Relocation { .. });
     let copies_state = matches!(cause, Cause::Relocation { copies_state: true, .. });
     let record = job::lock()?[&RECORDS].get(root).cloned();
     let former_group = record.and_then(|it| it.state.lock().group).map(Pid);
-    let (home, is_at_home) = job::lock()?.jobs.get(root.job).map(|it| (it.home, !it.is_away()))?;
     let target = target_of(cause, home).filter(|slot| !is_at_home || *slot != home);
     let mut members = boxed(ProcessTree {
         init: is_relocation.then(|| init.clone()),
         requester,
         former_group,
         is_automatic,
+        must_return,
         returns_home: target == Some(home),
         is_relocation,
         is_in_group: matches!(cause, Cause::Relocation { is_in_group: true, .. }),
@@ -125,7 +129,10 @@ fn add_all(
     if processes.len() > MEMBERS_MAX {
         return Err(Errno::E2BIG);
     }
-    let standings = collected(processes.iter().map(|it| Ok(process_ids(root, &it[0]))))?;
+    let mut standings = collected(processes.iter().map(|it| Ok(actual_ids(&it[0]))))?;
+    let zombies = processes.iter().filter(|it| it[0].is.life == relatives::ZOMBIE);
+    let zombies = collected(zombies.map(|it| Ok(Pid(it[0].is.pid))))?;
+    ckpt::tree::adopt_orphans(&mut standings, &zombies)?;
     let shared = Task::shared_by(&collected(processes.iter().map(|it| Ok(it[0].task.clone())))?)?;
     for (threads, shared) in processes.iter().zip(shared) {
         match add(tree, root, (threads, shared), &standings, init, is_away) {
@@ -156,7 +163,7 @@ fn check_sessions(tree: &mut ProcessTree, processes: &[&[Relative]]) -> Result {
 }
 
 /// An inspection assumes the home, since that is where a drain sends a guest.
-fn target_of(cause: Cause, home: Slot) -> Option<Slot> {
+pub(crate) fn target_of(cause: Cause, home: Slot) -> Option<Slot> {
     match cause {
         Cause::Requested { target, .. } | Cause::Balancing { target, .. } => target.or(Some(home)),
         Cause::Homeward => Some(home),
@@ -194,12 +201,14 @@ fn add(
             Some((Fact::MainThreadExited, if process == root { 0 } else { task.pid_here() }));
         return Ok(());
     }
-    let place = process_ids(root, first);
+    let place = *all.iter().find(|it| it.pid == process.pid).ok_or(Errno::ESRCH)?;
     let is_whole_job = tree.is_relocation;
     let is_group_leaderless = !is_whole_job && is_group_leaderless(tree, &place, all);
     if process != root {
-        let forker = place.parent;
-        let has_stayed = tree.former_group.is_some_and(|it| place.has_stayed_in(it, all));
+        let forker = if parent == INIT { root.pid } else { parent };
+        let keeps_thread = !tree.must_return;
+        let has_stayed =
+            parent != INIT && tree.former_group.is_some_and(|it| place.has_stayed_in(it, all));
         let Some(parent) = tree.all.iter_mut().find(|it| it.process.pid == forker) else {
             return tree.structural_blocker.map(drop).ok_or(Errno::ESRCH);
         };
@@ -208,7 +217,7 @@ fn add(
             let has_group = place.is_born_in_group(all)
                 || has_stayed && forker != root.pid
                 || is_group_leaderless && parent.task.group() == is.group;
-            if let Some(fact) = child_blocker(threads, has_group || is_whole_job) {
+            if let Some(fact) = child_blocker(threads, has_group || is_whole_job, keeps_thread) {
                 tree.structural_blocker = Some((fact, task.pid_here()));
             }
             parent.zombies.try_reserve(1)?;
@@ -223,7 +232,7 @@ fn add(
             return Err(Errno::ESRCH);
         }
         let has_group = has_stayed || is_group_leaderless || place.can_be_rebuilt(all);
-        if let Some(fact) = child_blocker(threads, has_group || is_whole_job) {
+        if let Some(fact) = child_blocker(threads, has_group || is_whole_job, keeps_thread) {
             tree.structural_blocker = Some((fact, task.pid_here()));
         }
     }
@@ -252,7 +261,7 @@ fn add(
 fn is_group_leaderless(tree: &ProcessTree, place: &ProcessIds, all: &[ProcessIds]) -> bool {
     let is_within = |root: &Member| !root.task.members_of_group(place.group.0).outside_tree;
     tree.former_group != Some(place.group)
-        && place.is_in_leaderless_group(all)
+        && (place.is_in_leaderless_group(all) || place.is_in_group_of_lost_leader(all))
         && tree.all.first().is_some_and(is_within)
 }
 
@@ -280,22 +289,16 @@ fn live_threads(threads: &[Relative]) -> Result<Vec<(Pid, Task)>> {
     Ok(threads)
 }
 
-/// Why a restore could not recreate a child's relation to its parent and its process group.
-fn child_blocker(threads: &[Relative], has_group: bool) -> Option<Fact> {
+/// Why a restore could not recreate a child's relation to its parent and its process group. The
+/// restore makes it a child of the main thread, to which a parent-death signal is then tied.
+fn child_blocker(threads: &[Relative], has_group: bool, keeps_thread: bool) -> Option<Fact> {
     if threads.iter().any(|it| it.is.odd_exit_signal != 0) {
         Some(Fact::ChildExitSignal)
-    } else if threads.iter().any(|it| it.is.odd_death_signal != 0) {
+    } else if keeps_thread && threads.iter().any(|it| it.is.odd_death_signal != 0) {
         Some(Fact::ChildDeathSignal)
     } else {
         (!has_group).then_some(Fact::ChildGroup)
     }
-}
-
-/// An orphan gets its process group and session as if it were a child of the root.
-fn process_ids(root: GlobalPid, relative: &Relative) -> ProcessIds {
-    let ids = actual_ids(relative);
-    let parent = if ids.parent == INIT && ids.pid != root.pid { root.pid } else { ids.parent };
-    ProcessIds { parent, ..ids }
 }
 
 fn actual_ids(Relative { is, .. }: &Relative) -> ProcessIds {

@@ -1,6 +1,9 @@
 //! Migrates processes that can continue only on their job's home. A process that finds this out in
 //! a system call or page fault waits for the migration on its return to user mode, where it holds
 //! no lock, and then restarts the call or the access.
+//!
+//! The wait has a time limit, because the obstacle may be waiting for the process. In a balanced
+//! job, it begins anew if the latest attempt has failed for a cause that passes by itself.
 
 pub(crate) mod pending;
 mod start;
@@ -20,6 +23,7 @@ use kapi::{
     Errno, Result,
 };
 use netproto::{GlobalPid, JobId};
+use sched_migrate::Failure;
 
 use self::{
     pending::PendingReturn,
@@ -116,6 +120,11 @@ pub(crate) fn forget(reason: u64) {
     pending::get().iter().for_each(|all| all.forget(reason));
 }
 
+/// Tells the waiting processes of a job why a migration home has failed.
+pub(crate) fn note_failure(job: JobId, failure: Failure) {
+    pending::get().iter().for_each(|all| all.set_obstructed(job, !failure.passes()));
+}
+
 /// Starts the migrations of all processes that have a need, without waiting for them to finish.
 pub(crate) fn start_returns(job: JobId, reason: &dyn ReturnReason) -> Result {
     let (proc, until_ns) = (runtime::get()?, clock::now_ns().saturating_add(wait_ns()));
@@ -141,7 +150,7 @@ fn return_home(proc: &'static Runtime, reason: &dyn ReturnReason) -> Result {
     let under_way = || move_of(&proc.tables.lock(), process).cloned();
     let returns = pending::get()?;
     let span_ns = wait_ns() * if reason.is_patient() { PATIENT_WAITS } else { 1 };
-    let Some(until_ns) = returns.arrive(reason.key(), span_ns) else { return Ok(()) };
+    let Some(until_ns) = returns.arrive(process.job, reason.key(), span_ns) else { return Ok(()) };
     if under_way().is_none() {
         let Some(_guard) = returns.lock_job(process.job, until_ns)? else { return Ok(()) };
         // Most of the wait is kept for the migration itself.
@@ -189,8 +198,11 @@ fn begin(start: &Start<'_>) -> Result {
     let (is_patient, now_ns) = (start.reason.is_patient(), clock::now_ns());
     let (is_refused, tries, since_ns, retry_ns) =
         returns.with_current(key, |it| (it.is_refused, it.tries, it.since_ns, it.retry_ns))?;
-    if is_refused || tries >= TRIES_MAX && !is_patient {
+    if is_refused {
         return Err(Errno::EPERM);
+    }
+    if tries >= TRIES_MAX && !is_patient {
+        return Err(Errno::ETIMEDOUT);
     }
     if is_patient && now_ns < retry_ns {
         return Ok(());
@@ -207,19 +219,35 @@ fn begin(start: &Start<'_>) -> Result {
         returns.with_current(key, |it| (it.tries, it.retry_ns) = (tries, now_ns + waited_ns / 2))
     };
     let start = Start { is_reported: is_patient && tries != 0, ..*start };
-    match start.all(&line)? {
+    let outcome = start.all(&line)?;
+    if outcome != Outcome::Started {
+        returns.with_current(key, |it| it.is_obstructed = outcome != Outcome::Retry)?;
+    }
+    match outcome {
         Outcome::Started => back_off(tries.saturating_add(1)),
         Outcome::Refused if is_patient && waited_ns < wait_ns() => back_off(tries),
         Outcome::Scattered if start.reason.is_optional() => Err(Errno::EPERM),
-        Outcome::Retry | Outcome::Scattered => Ok(()),
+        Outcome::Retry | Outcome::Stalled | Outcome::Scattered => Ok(()),
         Outcome::Refused => Err(Errno::EPERM),
     }
+}
+
+/// Lets a wait that has run out begin anew, if the caller must not notice that it was moved.
+fn wait_on(proc: &Runtime, key: u64, errno: Errno) -> Result {
+    let returns = pending::get()?;
+    let is_balanced = proc.tables.lock().jobs.current().is_some_and(|(job, _)| job.balance);
+    if errno != Errno::ETIMEDOUT || !is_balanced || returns.is_obstructed(key) {
+        return Err(errno);
+    }
+    returns.forget(key);
+    returns.pause(PAUSE * net::timescale());
+    Ok(())
 }
 
 impl<N: ReturnReason> Parked for Waiter<N> {
     fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
         if let Some(proc) = runtime::get().ok().filter(|_| !current.exiting()) {
-            if return_home(proc, &self.0).is_err() {
+            if return_home(proc, &self.0).or_else(|it| wait_on(proc, self.0.key(), it)).is_err() {
                 let process = proc.tables.lock().jobs.current().map(|(_, process)| process);
                 if let Some(process) = process.filter(|_| self.0.is_patient()) {
                     self.0.report(process, false);

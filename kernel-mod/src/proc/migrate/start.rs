@@ -7,13 +7,14 @@ use kapi::{
     alloc::collected,
     clock,
     mm::{vm_flags, Mm},
-    task::{current, Mapping, Task},
+    task::{current, relatives::Companion, Mapping, Task},
     Result,
 };
 use netproto::{GlobalPid, RequestId, Slot};
 use sched_migrate::{eligible::Reason, source::Work, Failure, Purpose, Request, Timing};
 
 use super::{
+    companions,
     exclusion::{wait_for_inspections, Inspection},
     finish::remove_outgoing,
 };
@@ -91,6 +92,7 @@ pub(crate) struct Preliminaries {
     stored: Option<WritableFiles>,
     /// The processes whose hot pages are to be found.
     watched: Vec<Task>,
+    companions: Vec<Companion>,
     /// The private pages of all processes.
     pages: u64,
     /// The most of them that a target may have to copy during the freeze.
@@ -148,11 +150,26 @@ fn written_file_pages_max(member: &Member) -> u64 {
 }
 
 /// Returns the process and its job's init, if it runs on this node and its tree can move.
-#[inline(never)]
 pub(crate) fn check_movable(
     proc: &Runtime,
     process: GlobalPid,
     cause: Cause,
+) -> core::result::Result<(Task, Task, Preliminaries), Blocked> {
+    let companions = companions::gather(proc, process, cause).unwrap_or_default();
+    let is_alone = companions.is_empty();
+    match check_tree(proc, process, cause, companions) {
+        // The tree may share only what can stay behind with a companion that has to.
+        Err(_) if !is_alone => check_tree(proc, process, cause, Vec::new()),
+        checked => checked,
+    }
+}
+
+#[inline(never)]
+fn check_tree(
+    proc: &Runtime,
+    process: GlobalPid,
+    cause: Cause,
+    companions: Vec<Companion>,
 ) -> core::result::Result<(Task, Task, Preliminaries), Blocked> {
     let (task, init) = {
         let tables = proc.tables.lock();
@@ -195,7 +212,7 @@ pub(crate) fn check_movable(
     let threads = members.all.iter().map(|it| it.threads.len() as u64).sum();
     let descriptors = members.all.iter().map(|it| it.snapshot.outline.fds.len() as u64).sum();
     let watched = hot::candidates(&members, cause);
-    let first = Preliminaries { stored, watched, pages, copied, threads, descriptors };
+    let first = Preliminaries { stored, watched, companions, pages, copied, threads, descriptors };
     blockers::shape(&members).map_or(Ok((task, init, first)), |obstacles| Err(obstacles.into()))
 }
 
@@ -230,7 +247,7 @@ fn start(
     let id = proc.next_request();
     let is_relocation = matches!(cause, Cause::Relocation { .. });
     let request = first.request(proc, id, process, (target, cause));
-    let Preliminaries { stored, watched, pages, threads, .. } = first;
+    let Preliminaries { stored, watched, companions, pages, threads, .. } = first;
     let is_adopted = {
         let tables = proc.tables.lock();
         let goes_home = tables.jobs.get(process.job).is_ok_and(|job| job.home == target);
@@ -239,7 +256,7 @@ fn start(
     if is_relocation && !is_adopted {
         return Err(Failure::NotHere);
     }
-    let what = OutgoingKind::Tree { is_adopted, cause };
+    let what = OutgoingKind::Tree { is_adopted, cause, companions };
     let outgoing = Outgoing::new(process, task.clone(), init, id, what).map_err(dump_failure)?;
     outgoing.extra_ns.store(extra_ns.saturating_add(timing.overtime.as_ns()), Ordering::Relaxed);
     outgoing.set_deadline(until_ns.saturating_add(extra_ns));

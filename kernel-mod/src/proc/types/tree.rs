@@ -51,6 +51,8 @@ pub(crate) struct ProcessTree {
     pub(crate) were_writers_counted: bool,
     /// Nobody has asked for the move, so the processes must not notice it.
     pub(crate) is_automatic: bool,
+    /// A process of a balanced job needs the move, and would otherwise get an error.
+    pub(crate) must_return: bool,
     /// The target is the home, which can take back what no other node can: a removed working
     /// directory, and locks on forwarded files and directories.
     pub(crate) returns_home: bool,

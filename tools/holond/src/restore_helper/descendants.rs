@@ -2,18 +2,20 @@
 //! group.
 
 use super::helper::Place;
+use super::orphans::Orphans;
 use super::terminal;
 use crate::host::sys;
 use crate::kernel::Device;
 use ckpt::object::process_state::Zombie;
 use ckpt::object::subject::Subject;
+use ckpt::tree::INIT;
 use ckpt::Manifest;
 use nix::errno::Errno;
 use nix::sys::prctl;
 use nix::sys::signal::{kill, SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{waitid, waitpid, Id, WaitPidFlag, WaitStatus};
-use nix::unistd::{getpgrp, getsid, pipe, read, setpgid, setsid, write, ForkResult, Pid};
+use nix::unistd::{getpgrp, getsid, setpgid, setsid, ForkResult, Pid};
 
 /// Forks the helpers of all processes. Returns in each helper, with the index of its process.
 pub(super) fn fork_all(
@@ -45,27 +47,33 @@ pub(super) fn fork_all(
         prctl::set_child_subreaper(false)?;
         place_root(root, place)?;
         terminal::acquire(root)?;
-        for (index, Manifest { subject, .. }) in members.iter().enumerate().skip(1) {
-            if subject.parent_pid == ckpt::tree::INIT && fork_orphan(device, image, subject)? {
-                own = index;
-                break;
-            }
-        }
     }
-    for (index, Manifest { subject, .. }) in members.iter().enumerate() {
-        let is_due = subject.parent_pid == members[own].subject.process.pid && !is_early(subject);
-        let is_first_of_group =
-            || members[..index].iter().all(|it| it.subject.group_pid != subject.group_pid);
-        let is_child = match () {
-            () if !is_due => false,
-            () if subject.is_group_leaderless && is_first_of_group() => {
-                fork_with_group(device, image, subject)?
+    let fork_children = |parent: usize| {
+        for (index, Manifest { subject, .. }) in members.iter().enumerate() {
+            if subject.parent_pid != members[parent].subject.process.pid || is_early(subject) {
+                continue;
             }
-            () => fork_member(device, image, subject)?,
-        };
-        if is_child {
-            own = index;
+            // Orphans are forked before the children that share their group.
+            let is_first_of_group = || {
+                let others = members.iter().enumerate().map(|(at, it)| (at, &it.subject));
+                let mut earlier = others.filter(|(at, it)| *at < index || it.parent_pid == INIT);
+                earlier.all(|(_, it)| it.group_pid != subject.group_pid)
+            };
+            let is_child = match subject.is_group_leaderless && is_first_of_group() {
+                true => fork_with_group(device, image, subject)?,
+                false => fork_member(device, image, subject)?,
+            };
+            if is_child {
+                return Ok(Some(index));
+            }
         }
+        nix::Result::Ok(None)
+    };
+    let orphans = Orphans { device, image, members };
+    while let Some(child) =
+        orphans.fork_for(own)?.map_or_else(|| fork_children(own), |it| Ok(Some(it)))?
+    {
+        own = child;
     }
     terminal::drop_if_given_up(root, &members[own].subject)?;
     Ok(own)
@@ -139,40 +147,15 @@ pub(super) fn drop_child_signal() -> nix::Result<()> {
     }
 }
 
-/// Forks the helper of an orphan, and returns whether this is that helper. Its temporary parent
-/// exits only after the helper has attached, because the module checks its ancestry.
-fn fork_orphan(device: &Device, image: u64, subject: &Subject) -> nix::Result<bool> {
-    if let ForkResult::Parent { child } = sys::fork_single_threaded()? {
-        return match waitpid(child, None)? {
-            WaitStatus::Exited(_, 0) => Ok(false),
-            WaitStatus::Exited(_, errno) => Err(Errno::from_raw(errno)),
-            _ => Err(Errno::ECHILD),
-        };
-    }
-    let attached = || {
-        let (heard, tell) = pipe()?;
-        if fork(device, image, subject.process.pid.0)?.is_child() {
-            device.image_attach(image)?;
-            return write(&tell, b".").map(|_| true);
-        }
-        drop(tell);
-        (read(&heard, &mut [0])? == 1).then_some(false).ok_or(Errno::ECHILD)
-    };
-    match attached() {
-        Ok(true) => Ok(true),
-        other => std::process::exit(other.map_or_else(|errno| errno as i32, |_| 0)),
-    }
-}
-
 /// Makes the helper the leader of a session if the process was one, and otherwise of a group.
-fn lead(subject: &Subject) -> nix::Result<()> {
+pub(super) fn lead(subject: &Subject) -> nix::Result<()> {
     match subject.session_pid == subject.process.pid {
         true => setsid().map(drop),
         false => lead_group(),
     }
 }
 
-fn lead_group() -> nix::Result<()> {
+pub(super) fn lead_group() -> nix::Result<()> {
     setpgid(Pid::from_raw(0), Pid::from_raw(0))
 }
 
@@ -197,6 +180,6 @@ pub(super) fn make_zombie(
     }
 }
 
-fn fork(device: &Device, image: u64, pid: u32) -> nix::Result<ForkResult> {
+pub(super) fn fork(device: &Device, image: u64, pid: u32) -> nix::Result<ForkResult> {
     super::pid::fork(pid, || device.has_image(image))
 }

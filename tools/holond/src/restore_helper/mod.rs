@@ -14,6 +14,7 @@ mod descendants;
 mod directory;
 mod forest;
 mod helper;
+mod orphans;
 mod pid;
 mod program;
 pub(crate) mod proxy;

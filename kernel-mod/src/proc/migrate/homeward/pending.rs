@@ -36,6 +36,10 @@ pub(super) struct PendingReturn {
     pub(super) retry_ns: u64,
     pub(super) tries: u8,
     pub(super) is_refused: bool,
+    /// The latest attempt has met an obstacle that may last for as long as the process waits.
+    pub(super) is_obstructed: bool,
+    /// Known once a thread has reached the wait.
+    job: Option<JobId>,
     /// Threads that have requested the wait and have not reached it yet.
     requesters: Table<usize, ()>,
 }
@@ -115,6 +119,8 @@ impl PendingReturns {
                     retry_ns: 0,
                     tries: 0,
                     is_refused: false,
+                    is_obstructed: false,
+                    job: None,
                     requesters: Table::new(),
                 },
             )?;
@@ -124,12 +130,25 @@ impl PendingReturns {
 
     /// Notes that the calling thread has reached its wait, and returns the deadline. Returns `None`
     /// if another thread has resolved the need in the meantime, or if a freeze has outlasted it.
-    pub(super) fn arrive(&self, reason: u64, span_ns: u64) -> Option<u64> {
+    pub(super) fn arrive(&self, job: JobId, reason: u64, span_ns: u64) -> Option<u64> {
         let (key, thread) = ((current_mm().ok()?.id(), reason), Task::current_thread().ok()?);
         let mut all = self.all.lock();
         let entry = all.get_mut(key).filter(|it| it.is_valid(clock::now_ns()))?;
-        entry.until_ns = entry.since_ns.saturating_add(span_ns);
+        (entry.job, entry.until_ns) = (Some(job), entry.since_ns.saturating_add(span_ns));
         entry.requesters.remove(thread.identity()).map(|()| entry.until_ns)
+    }
+
+    /// The caller's [`PendingReturn::is_obstructed`], even if its time is over.
+    pub(super) fn is_obstructed(&self, reason: u64) -> bool {
+        let Ok(space) = current_mm() else { return true };
+        self.all.lock().get((space.id(), reason)).is_some_and(|it| it.is_obstructed)
+    }
+
+    /// Sets [`PendingReturn::is_obstructed`] for the waiting processes of a job.
+    pub(super) fn set_obstructed(&self, job: JobId, is_obstructed: bool) {
+        for (_, entry) in self.all.lock().iter_mut().filter(|(_, it)| it.job == Some(job)) {
+            entry.is_obstructed = is_obstructed;
+        }
     }
 
     /// Notes that no migration is under way any more, so that the state expires at its deadline.

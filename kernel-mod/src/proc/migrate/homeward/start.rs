@@ -8,7 +8,10 @@ use sched_migrate::{eligible::Reason, Failure};
 use super::ReturnReason;
 use crate::proc::{
     dump::outgoing::is_moving,
-    migrate::start::{start_if_movable, Blocked},
+    migrate::{
+        companions,
+        start::{start_if_movable, Blocked},
+    },
     runtime::Runtime,
     types::cause::Cause,
 };
@@ -19,9 +22,17 @@ pub(super) enum Outcome {
     Started,
     /// The blockers may clear by themselves.
     Retry,
+    /// The same, but they may also be waiting for the caller, or for memory.
+    Stalled,
     /// A descendant runs on another node. The descendants on this node need not wait for it.
     Scattered,
     Refused,
+}
+
+impl Outcome {
+    fn may_clear(self) -> bool {
+        matches!(self, Self::Retry | Self::Stalled)
+    }
 }
 
 impl From<&Blocked> for Outcome {
@@ -30,11 +41,13 @@ impl From<&Blocked> for Outcome {
         let reasons = blocked.obstacles.reasons;
         let passes = |reason| matches!(reason, BeingMoved | Exiting | Uninterruptible | Vfork);
         match blocked.failure {
-            Failure::Ineligible if reasons.iter().all(passes) => Self::Retry,
+            Failure::Ineligible if reasons.iter().all(passes) => match reasons.contains(Vfork) {
+                true => Self::Stalled,
+                false => Self::Retry,
+            },
             Failure::Ineligible if reasons.contains(DescendantAway) => Self::Scattered,
-            Failure::BeingMoved | Failure::BeingLookedAt | Failure::NoMemory | Failure::TooMany => {
-                Self::Retry
-            }
+            Failure::NoMemory => Self::Stalled,
+            failure if failure.passes() => Self::Retry,
             _ => Self::Refused,
         }
     }
@@ -60,7 +73,7 @@ impl Start<'_> {
         let mut outcome = Outcome::Refused;
         for (_, task) in order {
             outcome = self.one(task);
-            if outcome == Outcome::Retry {
+            if outcome.may_clear() {
                 break;
             }
         }
@@ -95,20 +108,22 @@ impl Start<'_> {
         };
         log::debug!("{root}: can't go home: {:?} {}", blocked.failure, blocked.obstacles.reasons);
         let outcome = Outcome::from(&blocked);
-        if outcome != Outcome::Retry && !self.reason.is_patient() {
+        if !outcome.may_clear() && !self.reason.is_patient() {
             self.reason.report(process, false);
         }
         outcome
     }
 
-    /// In a balanced job, a process takes its ancestors along if it can. They could not follow it
-    /// later, because a tree with a descendant on another node cannot move.
+    /// In a balanced job, a process takes its ancestors and companions along if it can. They could
+    /// not follow it later, because a tree with a descendant on another node cannot move.
     #[inline(never)]
     fn start_whole_tree(&self, task: &Task) -> bool {
-        let is_balanced = self.proc.tables.lock().jobs.get(self.job).is_ok_and(|job| job.balance);
-        let ancestors = core::iter::successors(task.parent().ok(), |it| it.parent().ok());
-        let top = ancestors.take(ckpt::limits::MEMBERS_MAX).map_while(|it| self.find(&it)).last();
-        top.filter(|_| is_balanced).is_some_and(|(root, home)| {
+        if !self.proc.tables.lock().jobs.get(self.job).is_ok_and(|job| job.balance) {
+            return false;
+        }
+        let head = companions::head(self.proc, self.job, task).ok();
+        let other = head.filter(|it| it.identity() != task.identity());
+        other.and_then(|it| self.find(&it)).is_some_and(|(root, home)| {
             start_if_movable(self.proc, root, (home, Cause::Homeward), self.until_ns).is_ok()
         })
     }

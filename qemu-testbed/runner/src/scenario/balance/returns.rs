@@ -1,5 +1,10 @@
 //! A balanced tree can always return home.
 
-use crate::support::scenario::Scenario;
+use crate::support::scenario::{long, Scenario};
+use crate::support::scripts::play;
 
-pub(crate) const ALL: &[Scenario] = &[];
+pub(crate) const ALL: &[Scenario] = &[
+    long("balance-return-states", |cluster| play(cluster, "balance/returns.py states")).packaged(),
+    long("balance-return-daemons", |cluster| play(cluster, "balance/returns.py daemons"))
+        .packaged(),
+];

@@ -1,0 +1,175 @@
+//! Finds the trees of a balanced job that have to return home together.
+//!
+//! A daemon is a tree of its own once its parent has exited, and no system call announces that a
+//! parent is killed. If the daemon still shares an open file, memory, a process group or a session
+//! with another tree, each would keep the other on this node. For a return, it is therefore made a
+//! *companion*: a part of that tree, whose root commits the move of both.
+
+use alloc::vec::Vec;
+
+use ckpt::{
+    limits::{FDS_MAX, MEMBERS_MAX, THREADS_MAX, VMAS_MAX},
+    tree::INIT,
+};
+use kapi::{
+    alloc::collected,
+    fd::file_ref::FileRef,
+    task::{
+        relatives::{Companion, Relative, RUNS},
+        Task,
+    },
+    Errno, Result,
+};
+use netproto::{release, GlobalPid, JobId};
+use sched_migrate::table::Table;
+
+use super::exclusion::Inspection;
+use crate::proc::{
+    dump::outgoing::is_moving,
+    inspect::members,
+    object::fd::path,
+    runtime::{rpc::lowest_version, Runtime},
+    surrogate::record::{Role, RECORDS},
+    types::{
+        cause::Cause,
+        file::{is_proxy, is_writable_shared},
+    },
+};
+
+/// The most threads of a job on one node that are searched.
+const SEARCHED_MAX: usize = 16 * THREADS_MAX;
+
+/// A tree as it is without companions. Its root comes first.
+struct Tree {
+    processes: Vec<Relative>,
+    has_surrogate: bool,
+}
+
+impl Tree {
+    fn root(&self) -> &Relative {
+        &self.processes[0]
+    }
+
+    /// Identifies what it could share: PIDs, and the addresses of open files and inodes.
+    #[inline(never)]
+    fn keys(&self) -> Result<Vec<usize>> {
+        let mut keys = Vec::new();
+        let mut add = |key| keys.try_reserve(1).map(|()| keys.push(key));
+        for Relative { task, is } in &self.processes {
+            let mut ids = [is.pid, is.group, is.session].into_iter().filter(|id| *id > INIT.0);
+            ids.try_for_each(|id| add(id as usize))?;
+            each_file(task, |file, is_mapped| {
+                let info = file.info();
+                // These remain usable as they are when only some of their users leave.
+                let is_device = || !path::has_path(&info) && path::applies_to(file, &info);
+                if !is_mapped && (is_proxy(file) || is_device()) {
+                    return Ok(());
+                }
+                let related = match file.pair_end(task) {
+                    Some(end) => end.peer as usize,
+                    None if is_mapped || file.pipe().is_some() => file.inode_identity(),
+                    None => file.pidfd_process(task) as usize,
+                };
+                let mut both = [file.identity(), related].into_iter().filter(|it| *it != 0);
+                Ok(both.try_for_each(&mut add)?)
+            })?;
+        }
+        Ok(keys)
+    }
+}
+
+/// Visits the open files of a process, and then (with `true`) its writable shared mappings. One
+/// that has just exited has none.
+#[inline(never)]
+pub(crate) fn each_file(task: &Task, mut visit: impl FnMut(&FileRef, bool) -> Result) -> Result {
+    task.fds(FDS_MAX).unwrap_or_default().iter().try_for_each(|fd| visit(&fd.file, false))?;
+    let mappings = task.mm().and_then(|mm| mm.vmas(VMAS_MAX)).unwrap_or_default();
+    let shared = mappings.iter().filter(|it| is_writable_shared(it));
+    shared.flat_map(|it| &it.file).try_for_each(|file| visit(file, true))
+}
+
+/// The trees of a job on this node that are not moving, in the order of their creation.
+#[inline(never)]
+fn trees(proc: &Runtime, job: JobId) -> Result<Vec<Tree>> {
+    let init = proc.tables.lock().jobs.get(job)?.init.clone();
+    let mut trees: Vec<Tree> = Vec::new();
+    for process in init.relatives(SEARCHED_MAX)? {
+        if process.is.pid != process.is.tid || process.is.life != RUNS {
+            continue;
+        }
+        if let Some(tree) = trees.iter_mut().find(|it| process.task.is_in_tree_of(&it.root().task))
+        {
+            tree.processes.try_reserve(1)?;
+            tree.processes.push(process);
+            continue;
+        }
+        let (id, tables) = (GlobalPid::new(job.0, process.is.pid), proc.tables.lock());
+        let role = tables[&RECORDS].get(id).map(|it| it.role());
+        if process.is.parent == INIT.0 && role != Some(Role::Surrogate) && !is_moving(&tables, id) {
+            trees.try_reserve(1)?;
+            trees
+                .push(Tree { processes: collected([Ok(process)])?, has_surrogate: role.is_some() });
+        }
+    }
+    Ok(trees)
+}
+
+/// The tree of `task`, followed by those that share something with it, directly or not. At most one
+/// has a surrogate, because a move changes a single directory entry.
+#[inline(never)]
+fn linked(proc: &Runtime, job: JobId, task: &Task) -> Result<Vec<Tree>> {
+    let mut others = trees(proc, job)?;
+    let own = others.iter().position(|it| task.is_in_tree_of(&it.root().task));
+    let mut found = collected([Ok(others.remove(own.ok_or(Errno::ESRCH)?))])?;
+    let home = proc.tables.lock().jobs.get(job)?.home;
+    others.retain(|it| !(it.has_surrogate && found[0].has_surrogate));
+    if others.is_empty() || lowest_version(Some(home)) < release::COMPANIONS {
+        return Ok(found);
+    }
+    // The references to the files must not be counted by a move that starts meanwhile.
+    let root = GlobalPid::new(job.0, found[0].root().is.pid);
+    let _inspection = Inspection::begin(proc, root).map_err(|_| Errno::EBUSY)?;
+    let mut others = collected(others.into_iter().map(|it| Ok((it.keys()?, it))))?;
+    let (mut used, mut keys) = (Table::new(), found[0].keys()?);
+    while found.len() < MEMBERS_MAX {
+        keys.iter().try_for_each(|key| used.insert(*key, ()))?;
+        let has_surrogate = found.iter().any(|it| it.has_surrogate);
+        let next = others.iter().position(|(keys, tree)| {
+            !(has_surrogate && tree.has_surrogate) && keys.iter().any(|it| used.get(*it).is_some())
+        });
+        let Some((its_keys, tree)) = next.map(|at| others.remove(at)) else { break };
+        keys = its_keys;
+        found.try_reserve(1)?;
+        found.push(tree);
+    }
+    Ok(found)
+}
+
+/// The root whose return takes `task` home together with all that it is linked to.
+pub(super) fn head(proc: &Runtime, job: JobId, task: &Task) -> Result<Task> {
+    // A restore can give the companions new sessions, but not that of the job's init.
+    let rank = |it: &&Tree| (!it.has_surrogate, it.root().is.session != INIT.0, it.root().is.pid);
+    let all = linked(proc, job, task)?;
+    all.iter().min_by_key(rank).map(|it| it.root().task.clone()).ok_or(Errno::ESRCH)
+}
+
+/// The companions of a root, if this move takes it home in a balanced job.
+#[inline(never)]
+pub(super) fn gather(proc: &Runtime, process: GlobalPid, cause: Cause) -> Result<Vec<Companion>> {
+    let (root, applies) = {
+        let tables = proc.tables.lock();
+        let job = tables.jobs.get(process.job)?;
+        let goes_home = members::target_of(cause, job.home) == Some(job.home);
+        (tables.jobs.find(process)?, job.balance && job.is_away() && goes_home)
+    };
+    if !applies || !root.is_orphan() {
+        return Ok(Vec::new());
+    }
+    let all = linked(proc, process.job, &root)?;
+    let (own, others) = all.split_first().ok_or(Errno::ESRCH)?;
+    if own.root().is.pid != process.pid.0 || others.iter().any(|it| it.has_surrogate) {
+        return Ok(Vec::new());
+    }
+    let orphans = others.iter().flat_map(|it| &it.processes).filter(|it| it.is.parent == INIT.0);
+    collected(orphans.map(|it| Companion::new(&it.task, &root)))
+}

@@ -1,0 +1,84 @@
+"""returns.py states|daemons|CALL...: whatever a balanced tree has done away from home, a call that
+needs the home gives the home's result. The calls are in return_calls.py."""
+import ctypes
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+from stage import AS_USER, TIMESCALE, Actor, eventually, job, process, sh
+
+DIRECTORY = "/var/tmp/returns"
+GROUPS = {
+    "states": ["beside_set_id_child()", "set_id_with_lock()", "with_bare_paths()",
+               "in_forbidden_directory()", "with_forbidden_program()", "with_death_signal()",
+               "with_signalling_pipe()", "with_timer_on_child()", "with_children_left_in_group()",
+               "with_shared_memory_in_children()", "while_home_is_not_ready()"],
+    "daemons": ["with_daemon('session', False)", "with_daemon('lost session', False)",
+                "with_daemon('lost session', True)", "with_daemon('lost group', True)",
+                "with_orphans_of_killed_root()"],
+}
+# A wait for the home lasts this long if the call could also run in place.
+SHORT_WAIT_S = 10 * TIMESCALE
+
+
+def start() -> Actor:
+    actor = job("node2")
+    actor(f"sys.path.append({os.path.dirname(os.path.abspath(__file__))!r})")
+    actor(f"from return_calls import *; os.chdir({DIRECTORY!r})")
+    return actor
+
+
+def while_home_is_not_ready(actor: Actor) -> None:
+    """No process returns to a surrogate that is being traced. The call has to wait for that to end,
+    because it would otherwise create an instance that keeps the process away for good."""
+    actor("libc = c_library()")
+    actor.move("node2")
+    surrogate = sh(f"pgrep -u user -nf 'actor.py {actor.mark}$'").strip()
+    if not (tracer := os.fork()):
+        ptrace_seize = 0x4206
+        if ctypes.CDLL(None).ptrace(ptrace_seize, int(surrogate), None, None) == 0:
+            time.sleep(SHORT_WAIT_S + 5)
+        os._exit(0)
+    status = Path(f"/proc/{surrogate}/status")
+    eventually("the tracer", lambda: f"TracerPid:\t{tracer}\n" in status.read_text())
+    actor("os.close(libc.inotify_init())")
+    assert process(actor.mark)["node"] == "node1", "the call ran in place"
+    os.waitpid(tracer, 0)
+
+
+def with_orphans_of_killed_root(actor: Actor) -> None:
+    """The actor's child moves, forks two daemons, and is killed. One of them needs the home."""
+    root = actor.ask("(family := Family()).root")
+    moved = actor.move_relative(root, "node2")
+    assert moved.returncode == 0, moved.stderr
+    actor("family.outlive_root()", [signal.SIGKILL.value, "True", "True"])
+
+
+def compare(actor: Actor, call: str) -> None:
+    wanted = actor.ask(call)
+    assert not str(wanted).startswith("E"), f"{wanted} at home"
+    actor.move("node2")
+    actor(call, wanted)
+    assert process(actor.mark)["node"] == "node1", "it has not returned"
+
+
+def main() -> None:
+    sh(f"rm -rf {DIRECTORY} && {AS_USER} mkdir {DIRECTORY}")
+    actor, failures = start(), []
+    for call in (it for word in sys.argv[1:] for it in GROUPS.get(word, [word])):
+        print(call, file=sys.stderr, flush=True)
+        try:
+            own = globals().get(call.removesuffix("()"))
+            own(actor) if own else compare(actor, call)
+        except AssertionError as error:
+            failures.append(f"{call}: {error}")
+            print(error, sh("clusterctl events | tail -8"), sep="\n", file=sys.stderr, flush=True)
+            actor.child.kill()
+            actor = start()
+    actor.end()
+    assert not failures, failures
+
+
+main()
