@@ -90,6 +90,9 @@ int kpi_syscall_replace_result(u64 value); /* the verdict must be KPI_SYSCALL_RU
 int kpi_syscall_replace_argument(size_t index, u64 value); /* likewise; the first or second */
 int kpi_syscall_replace_call(u32 number, u64 first); /* likewise */
 s64 kapi_syscall_deferred(void *data, bool runs);
+/* Soon has kapi_syscall_missed() give the result of some calls that fail with ESRCH at home. */
+void kpi_syscall_watch_missed(void);
+s64 kapi_syscall_missed(const struct kpi_syscall *call);
 
 /* --- load (task/load.c); the fields are described in uapi/src/load.rs --- */
 

@@ -151,6 +151,7 @@
 #include "task/syscall_defer.c"
 #include "task/syscall_exempt.c"
 #include "task/syscall_guard.c"
+#include "task/syscall_missed.c"
 #include "task/syscall_recvmmsg.c"
 #include "task/syscall_restart.c"
 #include "task/syscall_rewound.c"

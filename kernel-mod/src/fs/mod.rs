@@ -22,7 +22,9 @@ use netproto::{
     msg::fs::{Recall, RecallAck},
     JobId, Kind, Message,
 };
-pub(crate) use server::{allow_credentials, held_paths, lock_owner, send_recalls, LockRef};
+pub(crate) use server::{
+    allow_credentials, held_paths, is_exported, lock_owner, send_recalls, LockRef,
+};
 
 use crate::{
     base::{

@@ -41,7 +41,7 @@ use super::{
         exclusion::wait_for_inspections,
         finish,
         homeward::{self, ReturnReason},
-        start::purpose,
+        start::{purpose, watch_missed_calls},
     },
     placement::{
         learn,
@@ -400,6 +400,7 @@ fn offer(
     {
         let mut tables = wait_for_inspections(proc, chosen.process).map_err(|_| Errno::EBUSY)?;
         watch(&mut tables, chosen.process, &task)?;
+        watch_missed_calls(&tables, chosen.process);
         tables[&OUTGOING].insert(chosen.process, outgoing.clone())?;
     }
     let request = Request {

@@ -72,6 +72,10 @@ impl Hook for Guard {
         stubs::trapped(current, call, path)
     }
 
+    fn missed(&self, current: &Current, call: &syscall_guard::Syscall) -> Result<u64> {
+        relatives::missed(current, &Syscall { number: call.number, args: call.args })
+    }
+
     fn open_at_home(&self) -> Errno {
         hold_call(Cause::FileOperation)
     }

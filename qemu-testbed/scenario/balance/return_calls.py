@@ -268,3 +268,35 @@ class Family:
         status = os.waitpid(self.root, 0)[1]
         self.down.send()
         return [status, self.up.receive(), self.up.receive()]
+
+
+class Relatives:
+    """A child with a further thread. When it is told to, it forks, as a fork server does."""
+
+    def __init__(self) -> None:
+        self.up, self.down = Channel(), Channel()
+        self.root = forked(self.serve)
+        self.thread = int(self.up.receive())
+
+    def serve(self) -> None:
+        def thread() -> None:
+            self.up.send(_thread.get_native_id())
+            signal.pause()
+
+        _thread.start_new_thread(thread, ())
+        self.down.receive()
+        os.setpgid(child := forked(signal.pause), 0)
+        self.up.send(child)
+        self.up.send(os.waitpid(child, 0)[1])
+
+    def has_thread(self) -> bool:
+        return bool(LIBC.tgkill(self.root, self.thread, 0) == 0)
+
+    def kill_new_child(self) -> object:
+        self.down.send()
+        child = int(self.up.receive())
+        leads = os.getpgid(child) == child
+        os.killpg(child, signal.SIGTERM)
+        status = self.up.receive()
+        os.waitpid(self.root, 0)
+        return leads, status, LIBC.tgkill(self.root, self.thread, 0)

@@ -17,7 +17,7 @@ GROUPS = {
                "with_shared_memory_in_children()", "while_home_is_not_ready()"],
     "daemons": ["with_daemon('session', False)", "with_daemon('lost session', False)",
                 "with_daemon('lost session', True)", "with_daemon('lost group', True)",
-                "with_orphans_of_killed_root()"],
+                "with_orphans_of_killed_root()", "finds_moved_relatives()"],
 }
 # A wait for the home lasts this long if the call could also run in place.
 SHORT_WAIT_S = 10 * TIMESCALE
@@ -54,6 +54,15 @@ def with_orphans_of_killed_root(actor: Actor) -> None:
     moved = actor.move_relative(root, "node2")
     assert moved.returncode == 0, moved.stderr
     actor("family.outlive_root()", [signal.SIGKILL.value, "True", "True"])
+
+
+def finds_moved_relatives(actor: Actor) -> None:
+    """No task at home stands for a thread, or for a child that has only just been forked."""
+    root = actor.ask("(relatives := Relatives()).root")
+    moved = actor.move_relative(root, "node2")
+    assert moved.returncode == 0, moved.stderr
+    eventually("the moved thread", lambda: actor.ask("relatives.has_thread()"))
+    actor("relatives.kill_new_child()", (True, str(signal.SIGTERM.value), -1))
 
 
 def compare(actor: Actor, call: str) -> None:

@@ -181,6 +181,7 @@ mod tests {
             include_str!("../../../kernel-mod/src/proc/inspect/facts/descriptors.rs"),
             include_str!("../../../kernel-mod/src/proc/inspect/facts/mappings.rs"),
             include_str!("../../../kernel-mod/src/proc/inspect/members.rs"),
+            include_str!("../../../kernel-mod/src/proc/migrate/start.rs"),
             include_str!("../../../kernel-mod/src/proc/dump/gate.rs"),
             include_str!("../../../kernel-mod/src/proc/dump/image.rs"),
             include_str!("../../../kernel-mod/src/proc/object/fd/opener.rs"),

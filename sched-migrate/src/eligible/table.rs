@@ -49,6 +49,9 @@ reasons! {
         ChildJobControl: Both "is in a separate process group on a controlling terminal, and the \
             move is automatic or a process outside the tree shares one of the tree's groups."
             "Move it separately, or wait for it to exit.";
+        ChildDetached: Move "is away from home, and shares a file, memory or a process group with \
+            a process from which an exit has separated it."
+            "The balancer moves them only together, and only home. Use clusterctl migrate.";
         ChildNoNewPrivs: Both "lacks the no_new_privs flag that the root of the tree has."
             "Move it separately, or wait for it to exit.";
     }

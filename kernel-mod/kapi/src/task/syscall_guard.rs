@@ -67,6 +67,9 @@ pub trait Hook: Sync {
     /// `rt_sigreturn` has entered it, in a job whose signal frames are
     /// [watched](CurrentTask::watch_signal_frames). Returns whether it is to be rewound.
     fn sigreturn(&self, current: &Current, number: u32) -> bool;
+    /// A call of a balanced job has not found its process on the home. Returns its result. Signals
+    /// and the `ERESTART*` codes act as they do for [`Current::defer`].
+    fn missed(&self, current: &Current, call: &Syscall) -> Result<u64>;
     /// The call in progress opens a file that it must open at home. Returns its error.
     fn open_at_home(&self) -> Errno;
     /// It exceeds what a proxy socket can do. Returns whether it is to be made again at home.
@@ -92,6 +95,12 @@ pub fn install(hook: &'static dyn Hook) -> Result<Installed<dyn Hook>> {
 pub fn hook_current_job(why: Hooked) -> Result {
     // SAFETY: no condition on the caller.
     Errno::check(unsafe { raw::kpi_syscall_hook_job(why as u32) }).map(drop)
+}
+
+/// Has [`Hook::missed`] called from a moment later on, if the kernel has kprobes.
+pub fn watch_missed() {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_syscall_watch_missed() }
 }
 
 /// Whether the probe that calls the hook is registered.
@@ -339,6 +348,16 @@ unsafe extern "C" fn kapi_syscall_trapped(
     let (call, path) = unsafe { (&*call, core::slice::from_raw_parts(path, len)) };
     let hook = HOOK.get().filter(|_| !poisoned());
     hook.is_some_and(|hook| hook.trapped(&Current(PhantomData), call, path))
+}
+
+/// # Safety
+/// `call` is valid, and the caller is returning from that system call.
+#[no_mangle]
+unsafe extern "C" fn kapi_syscall_missed(call: *const Syscall) -> i64 {
+    let hook = HOOK.get().filter(|_| !poisoned()).ok_or(Errno::ESRCH);
+    // SAFETY: by the function's contract.
+    let result = hook.and_then(|hook| hook.missed(&Current(PhantomData), unsafe { &*call }));
+    result.map_or_else(|errno| i64::from(errno.code()), |it| it as i64)
 }
 
 /// # Safety

@@ -235,6 +235,7 @@ void kpi_syscall_guard_fini(void)
 	disable_delayed_work_sync(&guard_sweep);
 	disable_delayed_work_sync(&guard_stop);
 	holon_exempt_fini();
+	holon_missed_fini();
 	if (guard_probing)
 		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
 	guard_probing = false;

@@ -32,6 +32,8 @@ void holon_exempt_note_proxy(void); /* the caller is about to get a proxy socket
 void holon_exempt_note_file(struct file *file); /* the same if this is one */
 void holon_exempt_fini(void);
 
+void holon_missed_fini(void); /* in syscall_missed.c */
+
 /* In mm/shared_memory.c. Returns whether it has completed or failed the system call. */
 bool holon_shm_syscall(struct pt_regs *regs, long number, s64 *result);
 bool holon_shm_is_lending(void);

@@ -57,6 +57,11 @@ impl Tables {
     }
 }
 
+/// Whether another node has mounted a job's files, as it does before a process arrives.
+pub(crate) fn is_exported(job: JobId) -> bool {
+    super::server().is_ok_and(|it| it.exports.lock().iter().any(|(_, it)| it.job.id == job))
+}
+
 /// The files and directories that other nodes still use for a job, and that `is_wanted` selects.
 pub(crate) fn held_paths(
     job: JobId,

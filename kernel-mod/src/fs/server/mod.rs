@@ -20,7 +20,7 @@ mod waiters;
 use alloc::{sync::Arc, vec::Vec};
 
 pub(super) use accept::request;
-pub(crate) use export::held_paths;
+pub(crate) use export::{held_paths, is_exported};
 pub(crate) use jobs::{allow_credentials, authorize};
 pub(super) use jobs::{opener_closed, serve};
 use kapi::{lock_class, module::Unloading, workqueue::WorkQueue, Errno, Global, Mutex, Result};

@@ -18,12 +18,12 @@ use netproto::{msg::file::Op, GlobalPid};
 use sched_migrate::guard::{
     self,
     relatives::{signal_by_pid, Membership, Request, Target},
-    Cause, Syscall, Verdict,
+    Cause, Forward, Syscall, Verdict,
 };
 
 use super::{caller::Guest, calling_program, groups, kill::Signal, root_of_tree, search};
 use crate::{
-    job,
+    fs, job,
     proc::{
         runtime::rpc,
         surrogate::record::{Record, RECORDS},
@@ -47,6 +47,34 @@ pub(super) fn forward(current: &Current, call: &Syscall, request: Request) -> Ac
         Request::Open(pid) => call.open(pid),
         Request::SignalThrough(fd) => call.signal_through(fd),
     }
+}
+
+/// Repeats on the other nodes a call that has failed with `ESRCH` at home. No task there stands for
+/// a moved thread, and the proxy of a descendant appears only after a while.
+#[inline(never)]
+pub(super) fn missed(current: &Current, call: &Syscall) -> Result<u64> {
+    let (caller, _) = calling_program().ok_or(Errno::ESRCH)?;
+    // Another node could not apply a security module's rules.
+    if !fs::is_exported(caller.job) || !current.rights().is_plain {
+        return Err(Errno::ESRCH);
+    }
+    let result = match guard::check(call, &Guest(current)) {
+        Verdict::Forward(Forward::Relatives(Request::Signal { target, number, info })) => {
+            Signal::of_call(current, caller, target, number, info)
+                .and_then(|it| it.send())
+                .map(|()| 0)
+        }
+        Verdict::Forward(Forward::Relatives(Request::Id(of, pid))) if pid as i32 > 1 => {
+            id_of(of, GlobalPid::new(caller.job.0, pid))
+        }
+        _ => Err(Errno::ESRCH),
+    };
+    result.map(u64::from).map_err(restart_if_transient)
+}
+
+fn id_of(of: Membership, process: GlobalPid) -> Result<u32> {
+    let ids = groups::ids_anywhere(process)?;
+    Ok(if of == Membership::Group { ids.group.get() } else { ids.session.get() })
 }
 
 /// Serves [`Op::PARENT`].
@@ -196,10 +224,7 @@ impl Call<'_> {
         let process = self.other(pid);
         match pid as i32 {
             ..=1 => Action::Run,
-            _ => self.defer(move |_| {
-                let ids = groups::ids_anywhere(process)?;
-                Ok(if of == Membership::Group { ids.group.get() } else { ids.session.get() })
-            }),
+            _ => self.defer(move |_| id_of(of, process)),
         }
     }
 

@@ -153,23 +153,29 @@ pub(super) fn head(proc: &Runtime, job: JobId, task: &Task) -> Result<Task> {
     all.iter().min_by_key(rank).map(|it| it.root().task.clone()).ok_or(Errno::ESRCH)
 }
 
-/// The companions of a root, if this move takes it home in a balanced job.
+/// The companions of the root of a balanced tree away from home. `None` if the move would separate
+/// it from a tree that it is linked to.
 #[inline(never)]
-pub(super) fn gather(proc: &Runtime, process: GlobalPid, cause: Cause) -> Result<Vec<Companion>> {
-    let (root, applies) = {
+pub(super) fn gather(
+    proc: &Runtime,
+    process: GlobalPid,
+    cause: Cause,
+) -> Result<Option<Vec<Companion>>> {
+    let (root, applies, goes_home) = {
         let tables = proc.tables.lock();
         let job = tables.jobs.get(process.job)?;
         let goes_home = members::target_of(cause, job.home) == Some(job.home);
-        (tables.jobs.find(process)?, job.balance && job.is_away() && goes_home)
+        (tables.jobs.find(process)?, job.balance && job.is_away(), goes_home)
     };
     if !applies || !root.is_orphan() {
-        return Ok(Vec::new());
+        return Ok(Some(Vec::new()));
     }
     let all = linked(proc, process.job, &root)?;
     let (own, others) = all.split_first().ok_or(Errno::ESRCH)?;
-    if own.root().is.pid != process.pid.0 || others.iter().any(|it| it.has_surrogate) {
-        return Ok(Vec::new());
+    let is_head = own.root().is.pid == process.pid.0 && !others.iter().any(|it| it.has_surrogate);
+    if !is_head || !goes_home && !others.is_empty() {
+        return Ok(None);
     }
     let orphans = others.iter().flat_map(|it| &it.processes).filter(|it| it.is.parent == INIT.0);
-    collected(orphans.map(|it| Companion::new(&it.task, &root)))
+    collected(orphans.map(|it| Companion::new(&it.task, &root))).map(Some)
 }

@@ -7,11 +7,15 @@ use kapi::{
     alloc::collected,
     clock,
     mm::{vm_flags, Mm},
-    task::{current, relatives::Companion, Mapping, Task},
-    Result,
+    task::{current, relatives::Companion, syscall_guard, Mapping, Task},
+    Errno, Result,
 };
 use netproto::{GlobalPid, RequestId, Slot};
-use sched_migrate::{eligible::Reason, source::Work, Failure, Purpose, Request, Timing};
+use sched_migrate::{
+    eligible::{Fact, Reason},
+    source::Work,
+    Failure, Purpose, Request, Timing,
+};
 
 use super::{
     companions,
@@ -155,11 +159,16 @@ pub(crate) fn check_movable(
     process: GlobalPid,
     cause: Cause,
 ) -> core::result::Result<(Task, Task, Preliminaries), Blocked> {
-    let companions = companions::gather(proc, process, cause).unwrap_or_default();
-    let is_alone = companions.is_empty();
+    let is_automatic = matches!(cause, Cause::Balancing { .. });
+    let companions = match companions::gather(proc, process, cause) {
+        Ok(None) if is_automatic => return Err(Obstacles::of(Fact::ChildDetached, 0).into()),
+        Err(Errno::ENOMEM) if is_automatic => return Err(Failure::NoMemory.into()),
+        found => found.ok().flatten().unwrap_or_default(),
+    };
+    let may_split = !companions.is_empty() && !is_automatic;
     match check_tree(proc, process, cause, companions) {
         // The tree may share only what can stay behind with a companion that has to.
-        Err(_) if !is_alone => check_tree(proc, process, cause, Vec::new()),
+        Err(_) if may_split => check_tree(proc, process, cause, Vec::new()),
         checked => checked,
     }
 }
@@ -272,6 +281,7 @@ fn start(
         }
         let spaces = unfetched(&tables, outgoing.scope()).map_err(dump_failure)?;
         watch(&mut tables, process, &task).map_err(dump_failure)?;
+        watch_missed_calls(&tables, process);
         tables[&OUTGOING].insert(process, outgoing.clone()).map_err(|_| Failure::NoMemory)?;
         spaces
     };
@@ -303,6 +313,13 @@ fn start(
     }
     proc.wake_driver();
     Ok(id)
+}
+
+/// Lets the calls at home find what a balanced process takes along or creates on another node.
+pub(crate) fn watch_missed_calls(tables: &Tables, process: GlobalPid) {
+    if tables.jobs.get(process.job).is_ok_and(|job| job.balance && !job.is_away()) {
+        syscall_guard::watch_missed();
+    }
 }
 
 /// The [`Request::purpose`] of a move or placement of `process`.
