@@ -147,6 +147,12 @@ static long sysview_ioctl(struct file *file, unsigned int cmd, unsigned long arg
 	return real->f_op->unlocked_ioctl ? real->f_op->unlocked_ioctl(real, cmd, arg) : -ENOTTY;
 }
 
+/* A few of these files can be mapped, such as the kernel's BTF, but only at home. */
+static int sysview_mmap(struct file *file, struct vm_area_struct *vma)
+{
+	return kpi_syscall_guarded() ? kapi_syscall_open_at_home() : -ENODEV;
+}
+
 const struct file_operations sysview_file_fops = {
 	.owner = THIS_MODULE,
 	.open = sysview_open,
@@ -156,6 +162,7 @@ const struct file_operations sysview_file_fops = {
 	.write_iter = sysview_write_iter,
 	.splice_read = copy_splice_read,
 	.poll = sysview_poll,
+	.mmap = sysview_mmap,
 	.unlocked_ioctl = sysview_ioctl,
 	.setlease = holon_refuse_lease,
 };
