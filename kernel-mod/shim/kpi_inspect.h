@@ -100,7 +100,8 @@ struct kpi_facts {
 	u32 real_time; /* the ID of a thread with such a policy, or 0 */
 	u32 barriers; /* MEMBARRIER_CMD_REGISTER_* */
 	u32 traced, tracing, vforked, stopped, exiting, kernel;
-	u32 seccomp, io_uring, io_uring_filter;
+	u32 seccomp, io_uring_filter;
+	u32 pollers; /* the number of io_uring's polling threads */
 	u32 compat, ldt, io_ports;
 	u32 other_namespaces, other_cgroup; /* than the job's init */
 	u32 job_control; /* it is an interactive shell, if it has a controlling terminal */

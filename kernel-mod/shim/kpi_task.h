@@ -83,10 +83,20 @@ bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root);
 
 struct kpi_ring {
 	u32 flags, sq_entries, cq_entries, sq_head, cq_tail;
+	u32 poll_idle_ms, poll_cpu, uses_boot_time, workers_max[2];
 	u64 len; /* of its memory */
+	u64 poller, issuer; /* 0, or for comparison: shared by the rings of a thread; a task */
+	bool lacks_poller; /* it was restored without its polling thread */
 };
+#define KPI_RINGS_REGISTERED_MAX 16
 int kpi_ring_get(struct kpi_file *file, struct kpi_ring *out, u8 *memory, size_t len);
-int kpi_ring_set(struct kpi_file *file, u32 sq_head, u32 cq_tail, const u8 *memory, size_t len);
+s32 kpi_ring_poller_cpu(struct kpi_file *file, struct task_struct *task);
+void kpi_rings_registered(struct task_struct *thread, u64 *out);
+int kpi_ring_set(struct kpi_file *file, const struct kpi_ring *state, const u8 *memory, size_t len);
+int kpi_ring_adopt_poller(struct kpi_file *file, s32 nice);
+int kpi_ring_set_issuer(struct kpi_file *file, u32 tid);
+void kpi_ring_enable(struct kpi_file *file);
+void kpi_ring_threads_block_stop(void);
 int kpi_ring_map(struct kpi_file *file, u64 start, u64 len, u64 prot, u64 page_off);
 bool kpi_ring_caller_is_busy(void);
 
@@ -272,8 +282,9 @@ void kpi_park_quiesce(void); /* no call is on any stack any more */
 /*
  * Own. On some kernels, threads that kapi_parked() has ended exit only during this call, which then
  * waits killably until `staying` are left. Except for the caller, those must remain parked.
+ * io_uring's threads do not count, unless `ends_io` makes them exit too.
  */
-void kpi_threads_reap(u32 staying);
+void kpi_threads_reap(u32 staying, bool ends_io);
 
 /* --- the vDSO (mm/vdso.c) --- */
 

@@ -32,6 +32,8 @@ pub struct Program {
     entries: Vec<Word>,
     /// The effective UID of the process, if the restorer runs as root.
     pub(super) own_user: Option<u32>,
+    /// Instances of io_uring get no polling thread, whose requests would bypass the guard.
+    pub omits_pollers: bool,
 }
 
 /// Where a list begins.

@@ -6,7 +6,7 @@ use ckpt::object::fd::eventfd::EventFd;
 use ckpt::object::fd::fifo::Fifo;
 use ckpt::object::fd::handle::Handle;
 use ckpt::object::fd::inet::Inet;
-use ckpt::object::fd::io_uring::{IoUring, SETUP_FLAGS};
+use ckpt::object::fd::io_uring::{IoUring, Settings, KNOWN_FLAGS, SETUP_FLAGS};
 use ckpt::object::fd::path::{Device, Path};
 use ckpt::object::fd::pidfd::PidFd;
 use ckpt::object::fd::pipe::{Pipe, PipeEnd};
@@ -100,12 +100,23 @@ fn kind_within(rng: &mut Rng) -> FileKind {
         8 => FileKind::SocketPairEnd(PairEnd { of }),
         9 => FileKind::IoUring(IoUring {
             flags,
-            setup_flags: rng.u32() & SETUP_FLAGS,
+            setup_flags: rng.u32() & if y % 2 == 0 { SETUP_FLAGS } else { KNOWN_FLAGS },
             sq_entries: a % 2,
             cq_entries: b % 3,
             sq_head: c,
             cq_tail: d,
             memory: Bytes::from(vec![x as u8; 96]),
+            settings: match y % 2 {
+                0 => Settings::default(),
+                _ => Settings {
+                    poll_idle_ms: a,
+                    poll_cpu: b,
+                    issuer: c,
+                    uses_boot_time: x % 2 == 0,
+                    workers_max: [d, a],
+                    registered: vec![(Pid(b), c)],
+                },
+            },
         }),
         _ => FileKind::Epoll(Epoll { flags, items: some(rng, item) }),
     }

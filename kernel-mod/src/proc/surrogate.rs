@@ -46,7 +46,7 @@ use crate::{job::Tables, net};
 #[inline(never)]
 pub(crate) fn enter(current: &CurrentTask, record: &Arc<Record>) -> Result {
     // Threads that had yet to exit would hold up a group stop.
-    kapi::task::park::reap_threads(current, 1);
+    kapi::task::park::reap_other_threads(current);
     // A helper that turns back into a surrogate keeps its saved command line.
     let args = if record.saved.lock().is_some() { Vec::new() } else { current.arguments()? };
     let fd = prepare(current, record, &args)?;
@@ -245,7 +245,7 @@ fn wait(current: &CurrentTask, record: &Record, arg: u64) -> Result<u64> {
 /// Waits until the other threads have finished exiting. This polls, because the kernel has no event
 /// for it.
 pub(super) fn wait_for_other_threads(current: &CurrentTask, record: &Record) -> Result {
-    kapi::task::park::reap_threads(current, 1);
+    kapi::task::park::reap_other_threads(current);
     while current.leftovers().threads != 0 {
         record.wake.wait(Mode::Killable, Some(Duration::from_millis(1)), || false)?;
     }

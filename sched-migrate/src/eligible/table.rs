@@ -131,10 +131,21 @@ reasons! {
             outside the tree also has open."
             "Try again, or move a common ancestor of the processes that share it.";
         IoUringBusy: Move "is an io_uring instance with requests in flight."
-            "Try again, or configure the program not to use io_uring.";
-        IoUringState: Move "is an io_uring instance with a polling thread, a single issuer, \
-            registered resources or settings, or the tree has more than 16 MiB of queues."
-            "Configure the program not to use io_uring.";
+            "Try again, or start it with UV_USE_IO_URING=0 (Node.js, Julia) or io_method=worker \
+            (PostgreSQL). The sysctl kernel.io_uring_disabled=2 covers all programs.";
+        IoUringState: Move "is an io_uring instance with registered files, buffers, credentials \
+            or an eventfd, with restrictions or queues in the program's own memory, or the tree \
+            has more than 16 MiB of queues."
+            "Start it with the sysctl kernel.io_uring_disabled=2, under which most programs use \
+            ordinary system calls.";
+        IoUringThread: Move "is an io_uring instance whose polling thread or single issuer has \
+            exited or belongs to another process."
+            "Move a common ancestor of both, or start it with UV_USE_IO_URING=0 (Node.js, Julia) \
+            or the sysctl kernel.io_uring_disabled=2.";
+        IoUringRelease: Move "is a kind of io_uring instance that a node with an older release \
+            cannot recreate."
+            "Upgrade all nodes, or start it with UV_USE_IO_URING=0 (Node.js, Julia) or the sysctl \
+            kernel.io_uring_disabled=2.";
     }
     R16 Traced "traced" "The process is being traced, or traces another process." {
         Traced: Both "is being traced with ptrace." "Detach the debugger or tracer.";
@@ -236,7 +247,8 @@ reasons! {
             "Move the process after the lock has been released.";
     }
     R32 Async "async-io"
-    "The process has io_uring workers, or gets I/O signals that cannot be forwarded." {
+    "The process uses an io_uring instance without a descriptor of its own, or gets I/O signals \
+     that cannot be forwarded." {
         FileSignals: Both "uses signal-driven I/O (O_ASYNC)."
             "Move the process when the descriptor is closed.";
         FileOwner: Both "has an owner or signal set for I/O notifications (F_SETOWN, F_SETSIG)."
@@ -244,8 +256,9 @@ reasons! {
         SignalsStay: Move "sends I/O signals, which are forwarded only from the job's home to \
             the root of a tree whose move was requested."
             "Move the process that gets the signals by itself, or after it has closed the file.";
-        IoUringContext: Move "has io_uring worker threads or registered rings."
-            "Configure the program not to use io_uring.";
+        IoUringContext: Move "has a polling thread or a registration for an io_uring instance that \
+            it has closed or inherited."
+            "Try again, or start it with the sysctl kernel.io_uring_disabled=2.";
     }
     R33 MappingKind "mapping-kind"
     "A mapping is sealed, is a shadow stack, has a protection key, or belongs to the kernel." {

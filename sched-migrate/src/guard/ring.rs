@@ -1,6 +1,8 @@
 //! The io_uring requests that would bypass the interception of the system calls they stand for.
 //!
-//! The guard reads the submission queue before the kernel does.
+//! The guard reads the submission queue before the kernel does. A polling thread would take
+//! requests without any system call, so a ring has none while it is away from home. It looks as if
+//! that thread were asleep, and the call that is to wake it takes the process home.
 
 use super::{calls::Call, check_proxies, int, Caller, Cause, FileClass, Verdict};
 
@@ -21,9 +23,11 @@ pub struct RingRequest {
     pub len: u32,
 }
 
-/// The `IORING_SETUP_*` flags with which a ring can move.
+/// The `IORING_SETUP_*` flags with which a ring can return to a home of any release.
 pub const MOVABLE_RING_FLAGS: u32 = 0x1_0f98;
 
+/// Not an operation: the first entry of a ring that lacks its polling thread reads as this.
+const WAKE_POLLER: u8 = u8::MAX;
 const NOP: u8 = 0;
 const WRITEV: u8 = 2;
 const WRITE_FIXED: u8 = 5;
@@ -53,9 +57,8 @@ fn setup(params: u64, caller: &dyn Caller) -> Verdict {
     const FLAGS_OFFSET: u64 = 8;
     const SQPOLL: u32 = 2;
     match caller.word(params.wrapping_add(FLAGS_OFFSET)).map(int) {
-        // A polling thread takes requests without any system call.
         Some(flags) if flags & SQPOLL != 0 => Verdict::Home(Cause::Node),
-        // With such a ring, the process could not return when a request needs the home.
+        // With such a ring, the process may be unable to return when a request needs the home.
         Some(flags) if flags & !MOVABLE_RING_FLAGS != 0 => Verdict::PreferHome(Cause::Pins),
         _ => Verdict::Local,
     }
@@ -65,7 +68,12 @@ fn setup(params: u64, caller: &dyn Caller) -> Verdict {
 fn enter(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     const REGISTERED_RING: u32 = 0x10;
     let [ring, count, _, flags, ..] = args.map(int);
-    let requests = (0..count).map_while(|at| caller.queued(ring, flags & REGISTERED_RING != 0, at));
+    let queued = |at| caller.queued(ring, flags & REGISTERED_RING != 0, at);
+    // A wake-up need not have a count.
+    if queued(0).is_some_and(|it| it.opcode == WAKE_POLLER) {
+        return Verdict::Home(Cause::Node);
+    }
+    let requests = (0..count).map_while(queued);
     let verdicts = requests.filter_map(|request| {
         // A ring moves only while it is idle. These requests, which libuv uses, complete at once.
         let pins = !matches!(request.opcode, NOP | EPOLL_CTL) && caller.is_balanced();

@@ -394,6 +394,8 @@ fn ring_requests_are_decided_like_their_system_calls() {
     assert_eq!(enter(1, &[request(46, PIPE, 2)], false), Home(Cause::Network));
     assert_eq!(enter(1, &[request(46, LOCAL_PIPE, 2)], false), Local);
     assert_eq!(enter(1, &[request(16, PIPE, 13)], false), Home(Cause::Network));
+    assert_eq!(enter(0, &[socket], false), Local);
+    assert_eq!(enter(0, &[request(u8::MAX, 0, 0)], false), Home(Cause::Node));
 }
 
 #[test]

@@ -36,7 +36,13 @@ pub enum AfterPark {
 /// Except for the caller, those must be parked, or a signal could end them too.
 pub fn reap_threads(_own: &CurrentTask, staying: usize) {
     // SAFETY: `_own` proves that this is a user task.
-    unsafe { raw::kpi_threads_reap(u32::try_from(staying).unwrap_or(u32::MAX)) }
+    unsafe { raw::kpi_threads_reap(u32::try_from(staying).unwrap_or(u32::MAX), false) }
+}
+
+/// Like [`reap_threads`], until the caller is alone. This also ends the threads of io_uring.
+pub fn reap_other_threads(_own: &CurrentTask) {
+    // SAFETY: `_own` proves that this is a user task.
+    unsafe { raw::kpi_threads_reap(1, true) }
 }
 
 type Stored = Arc<dyn Parked>;

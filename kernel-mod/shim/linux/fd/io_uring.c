@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Reads and restores io_uring instances that have no requests in flight and nothing registered, and
- * shows the system call guard the requests that are about to be submitted.
+ * Reads and restores io_uring instances that have no requests in flight and no registered
+ * resources, and shows the system call guard the requests that are about to be submitted.
  */
 #include <linux/file.h>
 #include <linux/fs.h>
@@ -9,8 +9,11 @@
 #include <linux/magic.h>
 #include <linux/mman.h>
 #include <linux/nospec.h>
+#include <linux/poll.h>
+#include <linux/sched/signal.h>
 #include <linux/sched/user.h>
 
+#include "../task/task_work.h"
 #include "kpi.h"
 
 /* A program keeps the offsets that io_uring_setup(2) has reported, also under another kernel. */
@@ -21,11 +24,22 @@ static_assert(RING_HAS(sq.head, 0) && RING_HAS(sq.tail, 4) && RING_HAS(cq.head, 
 	      RING_HAS(sq_dropped, 32) && RING_HAS(sq_flags, 36) && RING_HAS(cq_flags, 40) &&
 	      RING_HAS(cq_overflow, 44) && RING_HAS(cqes, 64));
 
-/* The others tie a ring to a task, a polling thread or the program's own memory. */
-#define RING_FLAGS_KNOWN                                                                        \
-	(IORING_SETUP_CQSIZE | IORING_SETUP_CLAMP | IORING_SETUP_SUBMIT_ALL |                   \
-	 IORING_SETUP_COOP_TASKRUN | IORING_SETUP_TASKRUN_FLAG | IORING_SETUP_SQE128 |          \
-	 IORING_SETUP_CQE32 | IORING_SETUP_NO_SQARRAY)
+static_assert(KPI_RINGS_REGISTERED_MAX == IO_RINGFD_REG_MAX);
+
+/*
+ * A ring that lacks its polling thread keeps that thread's settings in sq_thread_idle, which the
+ * kernel then does not use: the idle time in milliseconds, and above it the CPU plus one, or 0.
+ */
+#define RING_IDLE_BITS 18
+#define RING_IDLE_MS_MAX ((1U << RING_IDLE_BITS) - 1)
+/* The guard's name for the first entry of such a ring. */
+#define RING_OP_WAKE_POLLER U8_MAX
+
+/*
+ * The kernel's private struct io_sq_data begins with a few counters, a mutex, a list and its thread.
+ * The counters differ between kernels, so this many words are searched for the thread.
+ */
+#define RING_POLLER_WORDS (3 + (sizeof(struct mutex) + sizeof(struct list_head)) / sizeof(long))
 
 static struct io_ring_ctx *ring_of(struct kpi_file *f)
 {
@@ -43,19 +57,82 @@ static bool ring_is_plain(struct io_ring_ctx *ctx)
 	if (ctx->napi_track_mode != IO_URING_NAPI_TRACKING_INACTIVE)
 		return false;
 #endif
-	return !(ctx->flags & ~RING_FLAGS_KNOWN) && !ctx->file_table.data.nr &&
-	       !ctx->buf_table.nr && xa_empty(&ctx->io_bl_xa) && xa_empty(&ctx->personalities) &&
+#ifdef HAVE_IO_URING_BPF_OPS
+	if (ctx->bpf_ops)
+		return false;
+#endif
+	return !ctx->file_table.data.nr && !ctx->buf_table.nr && xa_empty(&ctx->io_bl_xa) &&
+	       xa_empty(&ctx->personalities) && xa_empty(&ctx->zcrx_ctxs) &&
 	       !rcu_access_pointer(ctx->io_ev_fd) && !ctx->param_region.nr_pages &&
-	       ctx->clockid == CLOCK_MONOTONIC && !ctx->iowq_limits[0] && !ctx->iowq_limits[1] &&
 	       !memchr_inv(&ctx->restrictions, 0, sizeof(ctx->restrictions));
 }
 
-/* A request that has completed returns to the ring's own free list. */
+static bool ring_lacks_poller(const struct io_ring_ctx *ctx)
+{
+	return !(ctx->flags & IORING_SETUP_SQPOLL) && ctx->sq_thread_idle;
+}
+
+/* Under RCU: the polling thread of a ring, or NULL if that is not in this process. */
+static struct task_struct *ring_find_poller(const struct io_ring_ctx *ctx, struct task_struct *task)
+{
+	void *const *words = (void *)ctx->sq_data;
+	struct task_struct *thread;
+
+	if (!words || !pid_alive(task))
+		return NULL;
+	for_each_thread(task, thread)
+		for (int i = 0; (thread->flags & PF_IO_WORKER) && i < RING_POLLER_WORDS; i++)
+			if (READ_ONCE(words[i]) == thread)
+				return thread;
+	return NULL;
+}
+
+s32 kpi_ring_poller_cpu(struct kpi_file *f, struct task_struct *task)
+{
+	const struct io_ring_ctx *ctx = ring_of(f);
+	const struct task_struct *thread;
+
+	guard(rcu)();
+	thread = ctx ? ring_find_poller(ctx, task) : NULL;
+	return thread ? cpumask_first(&thread->cpus_mask) : -ESRCH;
+}
+
+/* The thread may exit and free its context meanwhile, which only makes the answer meaningless. */
+void kpi_rings_registered(struct task_struct *thread, u64 *out)
+{
+	const struct io_uring_task *context = READ_ONCE(thread->io_uring);
+	const size_t len = sizeof(context->registered_rings);
+
+	if (!context || copy_from_kernel_nofault(out, context->registered_rings, len))
+		memset(out, 0, len);
+}
+
+/* Such a thread cannot park, and would take a SIGSTOP that has to move with the process. */
+void kpi_ring_threads_block_stop(void)
+{
+	struct task_struct *thread;
+
+	if (!thread_group_leader(current))
+		return;
+	guard(spinlock_irq)(&current->sighand->siglock);
+	guard(rcu)();
+	for_each_thread(current, thread)
+		if (thread->flags & PF_IO_WORKER)
+			sigaddset(&thread->blocked, SIGSTOP);
+}
+
+/*
+ * A request that has completed returns to the ring's own free list. A polling thread runs on during
+ * a freeze, so it must have nothing to take.
+ */
 static bool ring_is_idle(struct io_ring_ctx *ctx)
 {
 	const struct io_wq_work_node *node;
 	unsigned int free = 0;
 
+	if ((ctx->flags & IORING_SETUP_SQPOLL) && !(ctx->flags & IORING_SETUP_R_DISABLED) &&
+	    smp_load_acquire(&ctx->rings->sq.tail) != ctx->cached_sq_head)
+		return false;
 	for (node = ctx->submit_state.free_list.next; node; node = node->next)
 		free++;
 	return free == ctx->nr_req_allocated && list_empty(&ctx->cq_overflow_list);
@@ -81,6 +158,34 @@ static size_t ring_memory_len(const struct io_ring_ctx *ctx)
 	return ring_region_len(&ctx->ring_region) + ring_region_len(&ctx->sq_region);
 }
 
+static struct kpi_ring ring_state(struct io_ring_ctx *ctx)
+{
+	struct kpi_ring ring = {
+		/* Sharing a polling thread with another ring changes no result. */
+		.flags = ctx->flags & ~IORING_SETUP_ATTACH_WQ,
+		.sq_entries = ctx->sq_entries,
+		.cq_entries = ctx->cq_entries,
+		.sq_head = ctx->cached_sq_head,
+		.cq_tail = ctx->cached_cq_tail,
+		.poll_idle_ms = jiffies_to_msecs(ctx->sq_thread_idle),
+		.uses_boot_time = ctx->clockid == CLOCK_BOOTTIME,
+		.workers_max = { ctx->iowq_limits[0], ctx->iowq_limits[1] },
+		.len = ring_memory_len(ctx),
+		.poller = (unsigned long)ctx->sq_data,
+		.issuer = (unsigned long)READ_ONCE(ctx->submitter_task),
+		.lacks_poller = ring_lacks_poller(ctx),
+	};
+
+	if (ring.lacks_poller) {
+		const u32 cpu = ctx->sq_thread_idle >> RING_IDLE_BITS;
+
+		ring.flags |= IORING_SETUP_SQPOLL | (cpu ? IORING_SETUP_SQ_AFF : 0);
+		ring.poll_idle_ms = ctx->sq_thread_idle & RING_IDLE_MS_MAX;
+		ring.poll_cpu = cpu ? cpu - 1 : 0;
+	}
+	return ring;
+}
+
 int kpi_ring_get(struct kpi_file *f, struct kpi_ring *out, u8 *memory, size_t len)
 {
 	struct io_ring_ctx *ctx = ring_of(f);
@@ -91,9 +196,7 @@ int kpi_ring_get(struct kpi_file *f, struct kpi_ring *out, u8 *memory, size_t le
 	/* A request of the program may hold the lock for any time. */
 	if (!mutex_trylock(&ctx->uring_lock))
 		return -EBUSY;
-	*out = (struct kpi_ring){ .flags = ctx->flags, .sq_entries = ctx->sq_entries,
-				  .cq_entries = ctx->cq_entries, .sq_head = ctx->cached_sq_head,
-				  .cq_tail = ctx->cached_cq_tail, .len = ring_memory_len(ctx) };
+	*out = ring_state(ctx);
 	if (!ring_is_plain(ctx)) {
 		rc = -EOPNOTSUPP;
 	} else if (!ring_is_idle(ctx)) {
@@ -108,9 +211,22 @@ int kpi_ring_get(struct kpi_file *f, struct kpi_ring *out, u8 *memory, size_t le
 	return rc;
 }
 
-/* The kernel trusts nothing in this memory, because the program can write to all of it. */
-int kpi_ring_set(struct kpi_file *f, u32 sq_head, u32 cq_tail, const u8 *memory, size_t len)
+/* The program has to find the flag set whenever it submits, so that it makes a system call. */
+static void ring_omit_poller(struct io_ring_ctx *ctx, const struct kpi_ring *state)
 {
+	const u32 cpu = state->flags & IORING_SETUP_SQ_AFF ? state->poll_cpu + 1 : 0;
+
+	ctx->sq_thread_idle = cpu << RING_IDLE_BITS | clamp(state->poll_idle_ms, 1, RING_IDLE_MS_MAX);
+	atomic_set(&ctx->rings->sq_flags, IORING_SQ_NEED_WAKEUP);
+}
+
+/*
+ * The kernel trusts nothing in this memory, because the program can write to all of it. The flags
+ * of the submission queue are left out, because they describe the threads of the old ring.
+ */
+int kpi_ring_set(struct kpi_file *f, const struct kpi_ring *state, const u8 *memory, size_t len)
+{
+	const size_t rest = offsetofend(struct io_rings, sq_flags);
 	struct io_ring_ctx *ctx = ring_of(f);
 	size_t first;
 
@@ -129,12 +245,113 @@ int kpi_ring_set(struct kpi_file *f, u32 sq_head, u32 cq_tail, const u8 *memory,
 				&ctx->user->locked_vm);
 	}
 	first = ring_region_len(&ctx->ring_region);
-	memcpy(ctx->ring_region.ptr, memory, first);
+	memcpy(ctx->ring_region.ptr, memory, offsetof(struct io_rings, sq_flags));
+	memcpy(ctx->ring_region.ptr + rest, memory + rest, first - rest);
 	memcpy(ctx->sq_region.ptr, memory + first, len - first);
-	ctx->cached_sq_head = sq_head;
-	ctx->cached_cq_tail = cq_tail;
-	ctx->cq_last_tm_flush = cq_tail;
+	ctx->cached_sq_head = state->sq_head;
+	ctx->cached_cq_tail = state->cq_tail;
+	ctx->cq_last_tm_flush = state->cq_tail;
+	if (state->flags & ~ctx->flags & IORING_SETUP_SQPOLL)
+		ring_omit_poller(ctx, state);
 	return 0;
+}
+
+struct ring_adoption {
+	struct callback_head work;
+	struct io_ring_ctx *ctx;
+	struct cred *creds;
+	int nice;
+	struct completion done;
+};
+
+/* Runs in the polling thread, which is the only user of sq_creds and is between two rounds. */
+static void ring_adopt(struct callback_head *work)
+{
+	struct ring_adoption *it = container_of(work, struct ring_adoption, work);
+
+	put_cred(xchg(&it->ctx->sq_creds, get_cred(it->creds)));
+	if (kpi_current_exiting()) {
+		abort_creds(it->creds);
+	} else {
+		kpi_creds_commit(it->creds, kpi_dumpable_set(0), false);
+		set_user_nice(current, it->nice);
+	}
+	complete(&it->done);
+}
+
+static struct task_struct *ring_own_poller(const struct io_ring_ctx *ctx)
+{
+	struct task_struct *thread;
+
+	guard(rcu)();
+	thread = ring_find_poller(ctx, current);
+	return thread ? get_task_struct(thread) : NULL;
+}
+
+/* A signal that kills the caller also makes the thread run its work, which ends the wait. */
+int kpi_ring_adopt_poller(struct kpi_file *f, s32 nice)
+{
+	struct ring_adoption it = { .ctx = ring_of(f), .nice = clamp(nice, MIN_NICE, MAX_NICE),
+				    .done = COMPLETION_INITIALIZER_ONSTACK(it.done) };
+	struct task_struct *thread;
+	int rc;
+
+	if (!it.ctx || !(it.ctx->flags & IORING_SETUP_SQPOLL))
+		return 0;
+	thread = ring_own_poller(it.ctx);
+	if (!thread)
+		return -EOPNOTSUPP;
+	kpi_ring_threads_block_stop();
+	init_task_work(&it.work, ring_adopt);
+	it.creds = prepare_creds();
+	rc = it.creds ? holon_task_work_add(thread, &it.work, TWA_SIGNAL) : -ENOMEM;
+	if (!rc) {
+		/* Without memory for this, a stopped thread answers when it is continued. */
+		kpi_group_stop_run_work(thread);
+		wait_for_completion(&it.done);
+	} else if (it.creds) {
+		abort_creds(it.creds);
+	}
+	put_task_struct(thread);
+	return rc;
+}
+
+int kpi_ring_set_issuer(struct kpi_file *f, u32 tid)
+{
+	struct io_ring_ctx *ctx = ring_of(f);
+	struct task_struct *thread;
+
+	if (!ctx)
+		return -EINVAL;
+	guard(mutex)(&ctx->uring_lock);
+	guard(rcu)();
+	if (ctx->sq_data && !ring_find_poller(ctx, current))
+		return -EOWNERDEAD;
+	if (!(ctx->flags & IORING_SETUP_SINGLE_ISSUER))
+		return 0;
+	thread = pid_task(find_vpid(tid), PIDTYPE_PID);
+	if (!thread || !same_thread_group(thread, current) || (thread->flags & PF_IO_WORKER) ||
+	    ctx->submitter_task)
+		return -EINVAL;
+	WRITE_ONCE(ctx->submitter_task, get_task_struct(thread));
+	return 0;
+}
+
+void kpi_ring_enable(struct kpi_file *f)
+{
+	struct io_ring_ctx *ctx = ring_of(f);
+
+	if (!ctx)
+		return;
+	scoped_guard(mutex, &ctx->uring_lock) {
+		/* The kernel relies on an enabled ring having its issuer. */
+		if ((ctx->flags & IORING_SETUP_SINGLE_ISSUER) && !ctx->submitter_task)
+			return;
+		smp_store_release(&ctx->flags, ctx->flags & ~IORING_SETUP_R_DISABLED);
+	}
+	/* A ring that defers its task work wakes epoll only after a poll that has found an issuer. */
+	if (wq_has_sleeper(&ctx->poll_wq))
+		vfs_poll((struct file *)f, NULL);
 }
 
 /*
@@ -208,6 +425,10 @@ bool kpi_ring_queued(u32 fd, bool is_registered, u32 index, struct kpi_ring_requ
 
 	if (!ctx)
 		return false;
+	if (ring_lacks_poller(ctx)) {
+		*out = (struct kpi_ring_request){ .opcode = RING_OP_WAKE_POLLER };
+		return !index;
+	}
 	/* This excludes a resize of the queues. Unlike uring_lock, it is not held during I/O. */
 	guard(mutex)(&ctx->mmap_lock);
 	slot = ring_queued_slot(ctx, index);

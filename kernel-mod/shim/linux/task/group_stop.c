@@ -98,6 +98,9 @@ void kpi_group_stop_set(struct kpi_group_stop stop)
 				  stop.signo;
 		sig->group_stop_count += notifies;
 		set_tsk_thread_flag(thread, TIF_SIGPENDING);
+		/* The program's threads are parked, but nothing else would wake this one. */
+		if (thread->flags & PF_IO_WORKER)
+			holon_task_interrupt(thread);
 	}
 }
 

@@ -6,7 +6,6 @@
 #include <linux/cred.h>
 #include <linux/fdtable.h>
 #include <linux/fs_struct.h>
-#include <linux/io_uring_types.h>
 #include <linux/key-type.h>
 #include <linux/key.h>
 #include <linux/membarrier.h>
@@ -247,28 +246,12 @@ static void facts_task(struct task_struct *task, struct kpi_facts *f)
 	f->sid = task_session_nr_ns(task, task_active_pid_ns(task));
 }
 
-/* The task may exit and free its context meanwhile, which only makes the answer meaningless. */
-static bool has_registered_rings(struct task_struct *task)
-{
-#ifdef CONFIG_IO_URING
-	const struct io_uring_task *context = READ_ONCE(task->io_uring);
-	struct file *rings[ARRAY_SIZE(context->registered_rings)];
-
-	return context &&
-	       !copy_from_kernel_nofault(rings, context->registered_rings, sizeof(rings)) &&
-	       memchr_inv(rings, 0, sizeof(rings));
-#else
-	return false;
-#endif
-}
-
 static void facts_thread(struct task_struct *task, struct kpi_facts *f)
 {
 	f->children |= !list_empty(&task->children);
 	f->traced |= !!task->ptrace;
 	f->tracing |= !list_empty(&task->ptraced);
 	f->seccomp |= task->seccomp.mode != 0;
-	f->io_uring |= (task->flags & PF_IO_WORKER) || has_registered_rings(task);
 #ifdef HAVE_IO_URING_RESTRICT
 	/* Kept over forks and execs, as seccomp's filters are. */
 	f->io_uring_filter |= !!task->io_uring_restrict;
@@ -313,6 +296,26 @@ static void facts_differences(struct task_struct *thread, struct task_struct *fi
 	f->thread_namespaces = namespaces ? id : f->thread_namespaces;
 	f->thread_seccomp = seccomp ? id : f->thread_seccomp;
 	f->thread_creds = creds ? id : f->thread_creds;
+}
+
+/*
+ * The workers of io_uring have no state. A polling thread, which alone has a context, is created
+ * anew with the credentials, descriptors and directory of the main thread.
+ */
+static void facts_io_thread(struct task_struct *thread, struct task_struct *first,
+			    struct kpi_facts *f)
+{
+	const bool files = READ_ONCE(thread->files) != first->files;
+	const bool fs = READ_ONCE(thread->fs) != first->fs;
+	const u32 id = task_pid_nr_ns(thread, task_active_pid_ns(thread));
+
+	if (!READ_ONCE(thread->io_uring) || kpi_task_dead(thread))
+		return;
+	f->pollers++;
+	f->thread_files = files ? id : f->thread_files;
+	f->thread_fs = fs ? id : f->thread_fs;
+	if (!has_same_creds(__task_cred(thread), __task_cred(first)))
+		f->thread_creds = id;
 }
 
 static u32 barriers_of(u32 state)
@@ -462,6 +465,10 @@ int kpi_facts(struct task_struct *task, struct task_struct *init, struct kpi_fac
 		const struct cred *cred = __task_cred(thread);
 		const void *undo = READ_ONCE(thread->sysvsem.undo_list);
 
+		if (thread->flags & PF_IO_WORKER) {
+			facts_io_thread(thread, task, out);
+			continue;
+		}
 		facts_thread(thread, out);
 		facts_controls(thread, out);
 		facts_affinity(thread, out);

@@ -190,7 +190,8 @@ static struct kpi_relative relative_of(struct task_struct *thread, struct pid_na
 
 /*
  * The process list is in order of creation, so parents come before their children. The tree of a
- * job's init consists of all programs of the job.
+ * job's init consists of all programs of the job. io_uring's threads are left out, because they
+ * never run the program.
  */
 u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct kpi_relative *out,
 		  u32 count_max)
@@ -207,6 +208,8 @@ u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct k
 		if (task_tgid_nr_ns(root, ns) == 1 && holon_job_is_init_or_fork(process))
 			continue;
 		for_each_thread(process, thread) {
+			if (thread->flags & PF_IO_WORKER)
+				continue;
 			if (n < count_max) {
 				tasks[n] = get_task_struct(thread);
 				out[n] = relative_of(thread, ns);

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Ends single threads on a kernel that does not export do_exit().
+ * Ends io_uring's threads, and any single thread on a kernel that does not export do_exit().
  *
  * While signal->group_exec_task is set, a thread that looks for a signal exits without affecting
  * the others. That is how an exec ends threads. It applies to every thread of the process, so one
@@ -11,6 +11,7 @@
 #include <linux/wait.h>
 
 #include "kpi.h"
+#include "task_work.h"
 #include "thread_exit.h"
 
 static DECLARE_WAIT_QUEUE_HEAD(retired_threads);
@@ -37,12 +38,44 @@ void holon_thread_retire(void)
 	wait_event_killable(retired_threads, retired_may_exit());
 }
 
-void kpi_threads_reap(u32 staying)
+static u32 io_threads_count(void)
+{
+	struct task_struct *thread;
+	u32 count = 0;
+
+	guard(rcu)();
+	for_each_thread(current, thread)
+		count += !!(thread->flags & PF_IO_WORKER);
+	return count;
+}
+
+/* Has them look for a signal, even if they are stopped. */
+static void io_threads_interrupt(void)
+{
+	struct task_struct *thread;
+
+	guard(rcu)();
+	for_each_thread(current, thread) {
+		if (!(thread->flags & PF_IO_WORKER))
+			continue;
+		set_tsk_thread_flag(thread, TIF_SIGPENDING);
+		kpi_group_stop_suspend(thread);
+		holon_task_interrupt(thread);
+	}
+}
+
+static bool has_more_threads(u32 staying, bool ends_io)
+{
+	return get_nr_threads(current) > staying + (ends_io ? 0 : io_threads_count());
+}
+
+void kpi_threads_reap(u32 staying, bool ends_io)
 {
 	struct signal_struct *sig = current->signal;
 	spinlock_t *siglock = &current->sighand->siglock;
 
-	if (HOLON_HAS_DO_EXIT || get_nr_threads(current) <= staying)
+	if ((HOLON_HAS_DO_EXIT && !(ends_io && io_threads_count())) ||
+	    !has_more_threads(staying, ends_io))
 		return;
 	spin_lock_irq(siglock);
 	if (sig->group_exec_task || (sig->flags & SIGNAL_GROUP_EXIT)) {
@@ -53,10 +86,12 @@ void kpi_threads_reap(u32 staying)
 	spin_unlock_irq(siglock);
 	wake_up_all(&retired_threads);
 	spin_lock_irq(siglock);
-	while ((get_nr_threads(current) > staying || sig->notify_count) &&
+	while ((has_more_threads(staying, ends_io) || sig->notify_count) &&
 	       !fatal_signal_pending(current)) {
 		__set_current_state(TASK_KILLABLE);
 		spin_unlock_irq(siglock);
+		if (ends_io)
+			io_threads_interrupt();
 		/* Nothing announces the exit of a thread that has not retired. */
 		schedule_timeout(1);
 		spin_lock_irq(siglock);

@@ -152,7 +152,6 @@ fn check_state(seen: &Facts, is_stuck: bool, findings: &mut Findings<'_>) {
         (Fact::FilesShared, seen.shared.files != 0),
         (Fact::DirectoryShared, seen.shared.fs != 0),
         (Fact::MemoryShared, seen.shared.mm != 0),
-        (Fact::IoUringContext, seen.io_uring != 0),
     ];
     findings.note(Object::Process, &facts);
 }

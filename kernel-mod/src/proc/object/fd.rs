@@ -121,6 +121,9 @@ pub(crate) fn has_epoll(member: &Member) -> bool {
 /// Adds a blocker for each object of a process that cannot move.
 #[inline(never)]
 pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacles) {
+    if let Some(fact) = io_uring::stray_use(tree, member) {
+        obstacles.add(fact.about(Object::Process));
+    }
     for fd in &member.snapshot.outline.fds {
         if !tree.sharing.is_first_holder(member, &fd.file) {
             continue;

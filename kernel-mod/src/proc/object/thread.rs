@@ -45,6 +45,7 @@ pub(crate) fn dump(current: &CurrentTask, task: &Task) -> Result<Box<Thread>> {
     if current.is_using_a_ring() {
         return Err(kapi::Errno::EBUSY);
     }
+    current.block_stop_in_ring_threads();
     let (state, attributes, bounds) =
         (current.thread_state(), task.attributes(), current.cpu_bounds());
     boxed(Thread {

@@ -182,7 +182,9 @@ impl Rebuilt<'_> {
                 job::address_of(self.incoming.process.job).ok_or(Errno::EINVAL)?.restore(it)?
             }
             FileKind::NodeSocket(it) => self.node_socket(it)?,
-            FileKind::IoUring(it) => io_uring::fill(self.created()?, it)?,
+            FileKind::IoUring(it) => {
+                io_uring::fill(self.current, self.created()?, it, self.member.manifest.task.nice)?
+            }
             FileKind::TimerFd(it) => timerfd::restore_flags(self.created()?, it)?,
             FileKind::SocketPair(pair) => {
                 let [first, second] = socket::create(pair)?;

@@ -104,6 +104,8 @@ pub(crate) struct Incoming {
     /// The shared memory segments, once the root has created them.
     pub(crate) segments: Mutex<Vec<FileRef>>,
     pub(crate) adopted: handle::Adopted,
+    /// The io_uring instances that the first process to run enables. It may have inherited them.
+    pub(crate) disabled_rings: Mutex<Vec<FileRef>>,
     /// Files that stay available until the helper has them.
     files: Mutex<Vec<Exported>>,
     state: SpinLock<State>,
@@ -144,6 +146,7 @@ impl Incoming {
             checkpoint: parts.checkpoint,
             adopted: Mutex::new(lock_class!(c"holon-adopted"), Default::default())?,
             segments: Mutex::new(lock_class!(c"holon-segments"), Vec::new())?,
+            disabled_rings: Mutex::new(lock_class!(c"holon-disabled-rings"), Vec::new())?,
             files: Mutex::new(lock_class!(c"holon-incoming-files"), Vec::new())?,
             state: SpinLock::new(lock_class!(c"holon-incoming"), state)?,
             pulse: Pulse::starting_now(),

@@ -175,7 +175,9 @@ impl ParkedThread {
         // Under `no_new_privs`, the exec of the image has already reset the effective UID.
         let own_user = current.is_root().then_some(member.manifest.creds.user.effective);
         let cpu = xsave::change(current, &member.manifest, part)?;
-        member.lists.lock().end(current, &FreezeInput { part, late, group, now, cpu, own_user })?;
+        let omits_pollers = fd::io_uring::omits_pollers(incoming.process.job)?;
+        let input = FreezeInput { part, late, group, now, cpu, own_user, omits_pollers };
+        member.lists.lock().end(current, &input)?;
         if !part.files.descriptions.iter().any(FileKind::is_created) {
             return self.created(current);
         }
@@ -277,6 +279,7 @@ impl ParkedThread {
         crate::job::provided::release(incoming.process.job);
         let stored = core::mem::take(&mut *member.stored.lock());
         stores::resume(stored);
+        incoming.disabled_rings.lock().drain(..).for_each(|it| it.enable_ring());
         if let Some(record) = surrogate {
             delegation::pass_on_pending(current, record);
         }
@@ -318,6 +321,7 @@ impl ParkedThread {
         lists.unmap(current)?;
         current.close(lists.fd)?;
         fd::epoll::finish(current, &part.files)?;
+        fd::io_uring::finish(current, &part.files, &mut self.incoming.disabled_rings.lock())?;
         files::verify_watches(current, &self.member, &part.files)?;
         part.regions.fully_locked.iter().for_each(|span| current.lock_fully(span.start, span.end));
         timers::finish(current, &part.timers)?;

@@ -54,6 +54,8 @@ pub(crate) struct FreezeInput<'a> {
     pub(crate) cpu: CpuChange,
     /// The effective UID of the process, if the restorer has root's.
     pub(crate) own_user: Option<u32>,
+    /// See [`Program::omits_pollers`].
+    pub(crate) omits_pollers: bool,
 }
 
 impl FreezeInput<'_> {
@@ -61,6 +63,7 @@ impl FreezeInput<'_> {
         let (part, mut starts) = (self.part, Vec::new());
         let numa_nodes = memory_policy::allowed_nodes();
         starts.try_reserve_exact(part.threads.0.len() + 2)?;
+        let rings = collected(part.files.rings().map(Ok)).map_err(|_| EncodeError::NoMemory)?;
         for thread in &part.threads.0 {
             starts.push(program.here());
             let is_first = thread.id == part.freeze.process.pid;
@@ -75,6 +78,7 @@ impl FreezeInput<'_> {
                 program.timers(&part.timers, &self.now)?;
             }
             part.memory_policies.set_thread(program, thread.id, numa_nodes)?;
+            rings.iter().try_for_each(|(fd, ring)| ring.register(program, *fd, thread.id))?;
             program.load_thread(thread, &self.cpu)?;
             program.end(if is_first { FINISHED } else { LOADED })?;
         }
@@ -120,6 +124,7 @@ impl Lists {
     pub(crate) fn end(&mut self, current: &CurrentTask, ending: &FreezeInput<'_>) -> Result {
         let mut program = Program::default();
         ending.own_user.into_iter().for_each(|user| program.run_as_root_for(user));
+        program.omits_pollers = ending.omits_pollers;
         let starts = ending.write(&mut program);
         self.map(current, program, &starts.map_err(|_| Errno::ENOMEM)?)
     }

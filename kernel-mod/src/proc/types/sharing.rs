@@ -75,6 +75,10 @@ impl Sharing {
                 *refs = refs.saturating_sub(REFS_EACH);
             }
         }
+        let threads = members.iter().flat_map(|it| &it.threads);
+        for (_, ring) in threads.flat_map(|(_, thread)| thread.registered_rings()) {
+            this.others.get_mut(ring).into_iter().for_each(|refs| *refs = refs.saturating_sub(1));
+        }
         for member in members {
             for identity in member.snapshot.outline.fds.iter().map(|it| it.file.identity()) {
                 if this.first_holders.get(identity).is_none() {
