@@ -188,6 +188,15 @@ static struct kpi_relative relative_of(struct task_struct *thread, struct pid_na
 	};
 }
 
+/* A process in a sandbox has a PID namespace below its job's, where its ID is another. */
+static struct pid_namespace *enclosing_job_namespace(struct pid_namespace *own)
+{
+	for (struct pid_namespace *ns = own; ns; ns = ns->parent)
+		if (holon_job_number(ns))
+			return ns;
+	return own;
+}
+
 /*
  * The process list is in order of creation, so parents come before their children. The tree of a
  * job's init consists of all programs of the job. io_uring's threads are left out, because they
@@ -201,7 +210,7 @@ u32 kpi_relatives(struct task_struct *root, struct task_struct **tasks, struct k
 	u32 n = 0;
 
 	guard(rcu)();
-	ns = ns_of_pid(READ_ONCE(root->signal->pids[PIDTYPE_TGID]));
+	ns = enclosing_job_namespace(ns_of_pid(READ_ONCE(root->signal->pids[PIDTYPE_TGID])));
 	for_each_process(process) {
 		if (!ns || !task_pid_nr_ns(process, ns) || !kpi_task_in_tree(process, root))
 			continue;
