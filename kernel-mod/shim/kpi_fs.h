@@ -367,6 +367,7 @@ int kpi_sysview_process_of(u32 number); /* 0 unless that descriptor is a /proc/P
 struct kpi_file *kpi_sysview_real(struct kpi_file *file);
 s64 kpi_sysview_own_cgroup(u8 *out, size_t len);
 bool kpi_sysview_is_gone(struct kpi_file *file);
+bool kpi_sysview_is_memory_of(struct kpi_file *file, struct task_struct *task);
 s64 kpi_sysview_unread(struct kpi_file *file, u64 *index, u8 *out, size_t len);
 int kpi_sysview_resume(struct kpi_file *file, u64 pos, u64 index, const u8 *unread, size_t len);
 struct kpi_file *kpi_sysview_open_own(const u8 *path_z, u32 flags, u32 mode, int *err);

@@ -13,6 +13,7 @@ use crate::{
     global::Global,
     module::Unloading,
     raw,
+    task::Task,
 };
 
 /// The properties of the calling task that decide what it sees.
@@ -91,6 +92,12 @@ pub fn real_file(file: &FileRef) -> Option<FileRef> {
 pub fn is_gone(file: &FileRef) -> bool {
     // SAFETY: a live file.
     unsafe { raw::kpi_sysview_is_gone(file.as_raw()) }
+}
+
+/// Whether an open `/proc/PID/mem` refers to the present address space of this process.
+pub fn is_memory_of(file: &FileRef, task: &Task) -> bool {
+    // SAFETY: a live file and a live task.
+    unsafe { raw::kpi_sysview_is_memory_of(file.as_raw(), task.as_raw()) }
 }
 
 /// For a file of procfs that consists of records: the index of the next one, and the text that has

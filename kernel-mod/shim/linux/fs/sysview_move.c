@@ -98,6 +98,14 @@ bool kpi_sysview_is_gone(struct kpi_file *file)
 	return !IS_ROOT(at);
 }
 
+/* The file pins the mm_struct that it was opened for, so no other can have that address. */
+bool kpi_sysview_is_memory_of(struct kpi_file *file, struct task_struct *task)
+{
+	const void *mm = sysview_real_file((struct file *)file)->private_data;
+
+	return mm && mm == READ_ONCE(task->mm);
+}
+
 s64 kpi_sysview_own_cgroup(u8 *out, size_t len)
 {
 	guard(rcu)();

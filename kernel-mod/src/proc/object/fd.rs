@@ -16,6 +16,7 @@ pub(crate) mod io_uring;
 pub(crate) mod kernel_file;
 pub(crate) mod node_socket;
 pub(crate) mod opener;
+mod own_memory;
 pub(crate) mod path;
 pub(crate) mod pidfd;
 pub(crate) mod pipe;
@@ -96,8 +97,11 @@ fn is_named(file: &FileRef, info: &FileInfo, name: &[u8]) -> bool {
 
 /// If the file is an object that moves only with all of its users, the blocker for sharing it.
 pub(crate) fn blocker_if_shared(file: &FileRef, info: &FileInfo) -> Option<Fact> {
-    let of_kernel = || kernel_file::needs_all_users(file, info).then_some(Fact::NodeLocalFile);
-    kind_of(file, info).map(|kind| kind.shared).or_else(of_kernel)
+    let is_of_kernel =
+        || kernel_file::needs_all_users(file, info) || own_memory::applies_to(file, info);
+    kind_of(file, info)
+        .map(|kind| kind.shared)
+        .or_else(|| is_of_kernel().then_some(Fact::NodeLocalFile))
 }
 
 /// Whether the target creates the file anew, provided that the tree can move at all.
@@ -136,7 +140,10 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
         if let Some(fact) = sigio::blocker(tree, &fd.file, &info) {
             obstacles.add(fact.about(Object::Descriptor(fd.fd)));
         }
-        if kernel_file::must_stay(Holder { member, tree }, &fd.file, &info) {
+        let holder = Holder { member, tree };
+        if kernel_file::must_stay(holder, &fd.file, &info)
+            || own_memory::must_stay(holder, &fd.file, &info)
+        {
             obstacles.add(Fact::NodeLocalFile.about(Object::Descriptor(fd.fd)));
         }
         // An inotify instance stays where it is, and a process returns there to change it.
@@ -147,7 +154,7 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
         let fact = match () {
             () if tree.is_used_outside(&fd.file) => kind.shared,
             () if fd.file.is_polled() && !tree.all.iter().any(has_epoll) => kind.shared,
-            () => match (kind.describe)(Holder { member, tree }, &fd.file) {
+            () => match (kind.describe)(holder, &fd.file) {
                 Err(Refusal::Blocked(fact)) => fact,
                 // The dump reports any other failure.
                 Ok(_) | Err(Refusal::Failed(_)) => continue,

@@ -17,7 +17,7 @@ use kapi::{
 };
 use sched_migrate::guard::paths;
 
-use super::{handle, path, Holder, O_PATH};
+use super::{handle, own_memory, path, Holder, O_PATH};
 use crate::{
     job,
     proc::types::tree::{Member, ProcessTree},
@@ -49,7 +49,9 @@ fn path_to_reopen(file: &FileRef, info: &FileInfo) -> Option<Vec<u8>> {
         && matches!(info.kind, file_ref::KIND_REGULAR | file_ref::KIND_DIR)
         && !sysview::is_gone(file);
     let writes = info.flags & path::O_ACCMODE != 0;
-    exists.then(|| file.path().ok())?.filter(|path| paths::can_reopen(path, writes))
+    let can_reopen =
+        |path: &Vec<u8>| paths::can_reopen(path, writes) || own_memory::owner(path).is_some();
+    exists.then(|| file.path().ok())?.filter(can_reopen)
 }
 
 /// Whether the job's next home opens its own file in place of this one. A displaced job has no
@@ -120,10 +122,11 @@ pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<FileKind> {
 
 /// Opens the file for the calling process, which is being restored.
 pub(crate) fn open(wanted: &KernelFile) -> Result<FileRef> {
-    if !paths::can_reopen(&wanted.path, wanted.flags & path::O_ACCMODE != 0) {
+    let own = job::lock()?.jobs.current().ok_or(Errno::ESRCH)?.1.pid.0;
+    let writes = wanted.flags & path::O_ACCMODE != 0;
+    if !paths::can_reopen(&wanted.path, writes) && own_memory::owner(&wanted.path) != Some(own) {
         return Err(Errno::EINVAL);
     }
-    let own = job::lock()?.jobs.current().ok_or(Errno::ESRCH)?.1.pid.0;
     let open = match paths::is_own_entry(&wanted.path, own) {
         true => sysview::open_own,
         false => FileRef::open_no_symlinks,
