@@ -36,6 +36,7 @@ enum kpi_op_code {
 	KPI_OP_SYNC_ALL = 38,
 	KPI_OP_WATCH = 39,
 	KPI_OP_PROTECTED = 42,
+	KPI_OP_LIST_LOCKS = 50,
 };
 
 enum kpi_open_how { KPI_OPEN_PLAIN, KPI_OPEN_EXEC, KPI_OPEN_LATE, KPI_OPEN_STREAM };
@@ -266,7 +267,7 @@ int kpi_server_open_internal(const struct kpi_path *path, struct kpi_file **out)
 /* Whether a security module would confine or refuse the program. True if that is unknown. */
 bool kpi_server_confines(struct kpi_server *server, const struct kpi_path *program);
 void kpi_server_close(struct kpi_file *file, bool is_program); /* synchronously */
-/* KPI_OP_TRUNCATE, and KPI_OP_SYNC to KPI_OP_HAS_LOCK. */
+/* KPI_OP_TRUNCATE, KPI_OP_SYNC to KPI_OP_HAS_LOCK, and KPI_OP_LIST_LOCKS. */
 s64 kpi_server_call(struct kpi_server *server, struct kpi_file *file, const struct kpi_op *op);
 s64 kpi_server_read(struct kpi_file *file, u8 *out, size_t len, s64 pos);
 s64 kpi_server_write(struct kpi_file *file, const struct kpi_kvec *chunks, size_t count, s64 *pos,

@@ -188,6 +188,7 @@ u64 kpi_lock_owner(struct task_struct *task);
 void kpi_locks_detach(struct kpi_file *file, struct task_struct *task, u64 owner);
 void kpi_locks_attach(struct kpi_file *file, u64 owner);
 void kpi_locks_release(struct kpi_file *file, u64 owner);
+void kpi_locks_rename(bool is_leaving);
 struct kpi_held_lock {
 	u64 file, owner; /* addresses, for comparison only */
 	u64 first, last;

@@ -114,3 +114,17 @@ impl FileRef {
         unsafe { raw::kpi_locks_release(self.as_raw(), owner) }
     }
 }
+
+impl CurrentTask {
+    /// Has the locks that show the PID of this process, which is leaving, show that of its init.
+    pub fn leave_locks_to_init(&self) {
+        // SAFETY: in a task's own context.
+        unsafe { raw::kpi_locks_rename(true) }
+    }
+
+    /// Has those `flock` locks of its open files show its PID that show none of a program.
+    pub fn name_locks(&self) {
+        // SAFETY: in a task's own context.
+        unsafe { raw::kpi_locks_rename(false) }
+    }
+}

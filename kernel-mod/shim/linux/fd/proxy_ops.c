@@ -124,9 +124,12 @@ static int proxy_file_fsync(struct file *file, loff_t start, loff_t end, int dat
 
 static void proxy_file_show_fdinfo(struct seq_file *m, struct file *file)
 {
+	struct file *adopted = (struct file *)kpi_proxy_lock_file((struct kpi_file *)file);
 	u32 slot;
 	u64 id;
 
+	if (adopted)
+		holonfs_show_locks(m, adopted);
 	kapi_proxy_ident(ctx_of(file), &slot, &id);
 	seq_printf(m, "holon-holder:\t%u\nholon-file:\t%016llx\n", slot, id);
 }

@@ -345,7 +345,7 @@ static int holonfs_iterate(struct file *file, struct dir_context *to)
 #define HOLONFS_OPEN_OPS \
 	.owner = THIS_MODULE, .open = holonfs_open, .flush = holonfs_flush, \
 	.release = holonfs_release, .llseek = holonfs_llseek, .fsync = holonfs_fsync, \
-	.lock = holonfs_lock, .flock = holonfs_lock
+	.lock = holonfs_lock, .flock = holonfs_lock, .show_fdinfo = holonfs_show_locks
 
 const struct file_operations holonfs_file_fops = {
 	HOLONFS_OPEN_OPS,

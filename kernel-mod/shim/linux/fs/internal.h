@@ -127,6 +127,9 @@ int holonfs_mmap(struct file *file, struct vm_area_struct *vma);
 /* Whether the file of an exec is on holonfs, and its home would confine it. */
 bool holonfs_is_confined(struct file *file);
 u32 holonfs_locks(struct file *file, struct task_struct *task); /* KPI_LOCKS_* */
+/* The two ends of KPI_OP_LIST_LOCKS, in fd/file_locks.c. */
+void holonfs_show_locks(struct seq_file *m, struct file *file);
+s64 holon_locks_describe(struct file *file, struct pid_namespace *pids, const struct kpi_op *op);
 u32 holon_lock_process(struct task_struct *task); /* its PID in its job, or 0 outside of jobs */
 
 int holonfs_permission(struct mnt_idmap *idmap, struct inode *inode, int mask);

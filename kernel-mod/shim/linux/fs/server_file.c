@@ -420,6 +420,8 @@ s64 kpi_server_call(struct kpi_server *server, struct kpi_file *f, const struct 
 		return rc;
 	case KPI_OP_HAS_LOCK:
 		return kpi_owner_locks(f, op->args[0]);
+	case KPI_OP_LIST_LOCKS:
+		return holon_locks_describe(file, server->pids, op);
 	default:
 		return -EINVAL;
 	}

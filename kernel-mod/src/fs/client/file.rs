@@ -276,6 +276,12 @@ impl FileOps for File {
             }
             Op::LOCK => return self.lock(call),
             Op::HAS_LOCK if was_locked => return self.locks(call),
+            Op::LIST_LOCKS if !was_locked || self.open.load(Ordering::Acquire) == 0 => {
+                return Ok(0)
+            }
+            Op::LIST_LOCKS => {
+                call.args[0] = entry.mount.lockers.name(entry.handle, call.args[0], call.args[3]);
+            }
             // If the home has the file from a file server, a write error may show only at close.
             Op::FLUSH if !was_locked && self.writes && entry.has(Attr::FOREIGN) => {}
             Op::FLUSH | Op::HAS_LOCK if !was_locked => return Ok(0),

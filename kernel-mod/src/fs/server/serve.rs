@@ -143,7 +143,7 @@ impl<'a> RequestContext<'a> {
             (Op::RENEW | Op::BARRIER | Op::FORGET | Op::CLOSE | Op::EXPORT | Op::HAS_LOCK, _) => {}
             // These fill holes, for which root would be exempt from the quota of a tmpfs.
             (Op::MEMORY | Op::FUTEX, Ok(open)) => self.worker.act_as_opener(&open.file),
-            (Op::UNCACHE | Op::MEMORY | Op::FUTEX | Op::WRITERS, _) => {}
+            (Op::UNCACHE | Op::MEMORY | Op::FUTEX | Op::WRITERS | Op::LIST_LOCKS, _) => {}
             (Op::READ | Op::WRITE | Op::FLUSH, Ok(open)) if request.header.uid == NO_USER => {
                 self.worker.act_as_opener(&open.file);
             }
@@ -202,7 +202,7 @@ impl<'a> RequestContext<'a> {
             Op::WRITERS => self.reply.value = u64::from(self.handle()?.path().writers()).into(),
             Op::PATH => return self.path(),
             Op::FLUSH => return self.open()?.flush(export.lock_owner(first)),
-            Op::LOCK | Op::HAS_LOCK => return self.lock(flags),
+            Op::LOCK | Op::HAS_LOCK | Op::LIST_LOCKS => return self.lock(flags),
             Op::TRUNCATE | Op::ALLOCATE => self.call_vfs().and_then(|_| self.describe())?,
             _ => return self.call_vfs(),
         }

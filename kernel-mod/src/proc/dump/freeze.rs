@@ -463,6 +463,7 @@ impl ParkRequest {
             self.send_late_signals(current, false, slot, epoch);
         }
         if record.is_none() && leads {
+            current.leave_locks_to_init();
             self.send_late_signals(current, true, slot, epoch);
             if fatal_signal_pending() && !self.is_killed_by_cleanup() {
                 signals::pass_on_kill(freezer.root, self.pid, slot, epoch);

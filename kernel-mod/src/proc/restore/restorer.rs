@@ -276,6 +276,7 @@ impl ParkedThread {
         let locks = core::mem::take(&mut *member.locks.lock());
         locks.iter().for_each(|it| it.attach(current, member.process()));
         drop(locks);
+        current.name_locks();
         crate::job::provided::release(incoming.process.job);
         let stored = core::mem::take(&mut *member.stored.lock());
         stores::resume(stored);

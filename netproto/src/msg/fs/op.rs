@@ -117,6 +117,9 @@ impl Op {
     pub const BARRIER: Self = Self(44);
     /// Value: the number of open files that can write to the file.
     pub const WRITERS: Self = Self(45);
+    /// Returns whole `lock:` lines of `fdinfo` for an open file and an owner's locks through it.
+    /// Args: lock owner, the number of lines to skip, 0, process. Release 0.3.0 fails with `EINVAL`.
+    pub const LIST_LOCKS: Self = Self(50);
     /// Declares that the open file's shared mappings are uncached, which ends [`Self::MAP`] access
     /// for the mount. Fails with `ENODEV` unless the file is in memory.
     pub const UNCACHE: Self = Self(60);
@@ -370,7 +373,7 @@ impl<'a> Request<'a> {
             Op::GET_XATTR => !name.contains(&0),
             Op::SET_XATTR | Op::REMOVE_XATTR => is_text(name, NAME_LEN_MAX) && only(3),
             Op::SYNC => has_open && matches!(flags, 0 | sync::DATA | sync::FS),
-            Op::UNCACHE => has_open,
+            Op::UNCACHE | Op::LIST_LOCKS => has_open,
             Op::MEMORY => has_open && Access::decode(flags, self.args()).is_some(),
             Op::FUTEX => has_open && Futex::decode(flags, self.args()).is_some(),
             Op::SEEK => has_open && (2..=4).contains(&flags),
