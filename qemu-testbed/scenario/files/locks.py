@@ -27,6 +27,12 @@ def in_thread(function, *arguments):
     thread = threading.Thread(target=lambda: results.append(function(*arguments)), daemon=True)
     thread.start()
     return lambda: thread.join() or results[0]
+def shown(pid, file):
+    lines = get(f'/proc/{pid}/fdinfo/{file.fileno()}').decode().splitlines()
+    return [line for line in lines if line.startswith('lock:')]
+def listed(name):
+    rows = (line.split() for line in get('/proc/locks').decode().splitlines())
+    return [(it[1], int(it[4])) for it in rows if it[5].endswith(f':{os.stat(name).st_ino}')]
 KINDS = ('flock', 'posix', 'ofd')
 """
 
@@ -184,6 +190,37 @@ def another_writer_keeps_a_mapping_in_place(s: Stage) -> None:
     s.home("f.close()")
     s.tour("node2")
     s.far("m.close()")
+
+
+@case
+def proc_shows_the_locks(s: Stage) -> None:
+    """A child has no surrogate, so the job's init stands in for it in /proc/locks."""
+    begin(s)
+    s.tour("node1")
+    s.far("held = {kind: open(kind, 'r+b', 0) for kind in KINDS}")
+    s.far("for kind in KINDS: take(kind, held[kind])")
+    # These are more than one reply of the home holds.
+    s.far("for at in range(400): lock(held['posix'].fileno(), F_SETLK, F_RDLCK, 20 + 2 * at, 1)")
+    s.far("put('child', b''); theirs, ready = open('child', 'r+b'), os.pipe()")
+    s.far("if not (child := os.fork()): take('flock', theirs); take('posix', theirs); "
+          "os.write(ready[1], b'.'); signal.pause()")
+    s.far("os.read(ready[0], 1)", b".")
+    own, child = s.far.ask("os.getpid(), child")
+    state = ("[shown('self', it) for it in held.values()], shown(child, theirs), "
+             "shown(child, held['posix']), [listed(it)[:1] for it in KINDS]")
+    before = s.far.ask(state)
+    assert [len(it) for it in (*before[0], *before[1:3])] == [1, 401, 1, 2, 0], before
+    assert before[3] == [[("FLOCK", own)], [("POSIX", own)], [("OFDLCK", -1)]], before[3]
+    for node in "node2", "node3", "node1":
+        s.tour(node)
+        s.far(state, before)
+        found = s.far.ask("sorted(listed('child'))")
+        owners = (child, 1) if s.is_spread and node != "node1" else (child,)
+        assert [kind for kind, pid in found if pid in owners] == ["FLOCK", "POSIX"], found
+    s.far("os.kill(child, 9); os.waitpid(child, 0); theirs.close(); _ = list(map(os.close, ready))")
+    s.tour("node2")
+    s.far("fcntl.flock(held['flock'], fcntl.LOCK_UN), shown('self', held['flock'])", (None, []))
+    s.far("for it in held.values(): it.close()")
 
 
 @case

@@ -18,8 +18,8 @@ impl FileRef {
         Ok(ring)
     }
 
-    /// Gives a new instance the counters of `state` and this memory. If `state` has a polling thread
-    /// and the instance has none, it keeps that thread's settings and asks for wake-ups.
+    /// Gives a new instance the counters of `state` and this memory. If `state` has a polling
+    /// thread and the instance has none, it keeps that thread's settings and asks for wake-ups.
     pub fn set_ring(&self, state: &Ring, memory: &[u8]) -> Result {
         let (at, len) = (memory.as_ptr(), memory.len());
         // SAFETY: a live file, a readable structure, and a buffer of that length.

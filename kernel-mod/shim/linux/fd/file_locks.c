@@ -171,7 +171,8 @@ static int locks_name_caller(const void *unused, struct file *file, unsigned int
 		return 0;
 	guard(spinlock)(&locks->flc_lock);
 	list_for_each_entry(lock, &locks->flc_flock, flc_list)
-		if (lock->flc_file == file && pid_vnr(find_pid_ns(lock->flc_pid, &init_pid_ns)) <= 1)
+		if (lock->flc_file == file &&
+		    pid_vnr(find_pid_ns(lock->flc_pid, &init_pid_ns)) <= 1)
 			lock->flc_pid = current->tgid;
 	return 0;
 }

@@ -36,8 +36,8 @@ static_assert(KPI_RINGS_REGISTERED_MAX == IO_RINGFD_REG_MAX);
 #define RING_OP_WAKE_POLLER U8_MAX
 
 /*
- * The kernel's private struct io_sq_data begins with a few counters, a mutex, a list and its thread.
- * The counters differ between kernels, so this many words are searched for the thread.
+ * The kernel's private struct io_sq_data begins with a few counters, a mutex, a list and its
+ * thread. The counters differ between kernels, so this many words are searched for the thread.
  */
 #define RING_POLLER_WORDS (3 + (sizeof(struct mutex) + sizeof(struct list_head)) / sizeof(long))
 
@@ -215,8 +215,9 @@ int kpi_ring_get(struct kpi_file *f, struct kpi_ring *out, u8 *memory, size_t le
 static void ring_omit_poller(struct io_ring_ctx *ctx, const struct kpi_ring *state)
 {
 	const u32 cpu = state->flags & IORING_SETUP_SQ_AFF ? state->poll_cpu + 1 : 0;
+	const u32 idle_ms = clamp(state->poll_idle_ms, 1, RING_IDLE_MS_MAX);
 
-	ctx->sq_thread_idle = cpu << RING_IDLE_BITS | clamp(state->poll_idle_ms, 1, RING_IDLE_MS_MAX);
+	ctx->sq_thread_idle = cpu << RING_IDLE_BITS | idle_ms;
 	atomic_set(&ctx->rings->sq_flags, IORING_SQ_NEED_WAKEUP);
 }
 
@@ -349,7 +350,7 @@ void kpi_ring_enable(struct kpi_file *f)
 			return;
 		smp_store_release(&ctx->flags, ctx->flags & ~IORING_SETUP_R_DISABLED);
 	}
-	/* A ring that defers its task work wakes epoll only after a poll that has found an issuer. */
+	/* With deferred task work, it wakes epoll only after a poll that has found an issuer. */
 	if (wq_has_sleeper(&ctx->poll_wq))
 		vfs_poll((struct file *)f, NULL);
 }

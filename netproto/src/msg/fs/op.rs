@@ -118,7 +118,7 @@ impl Op {
     /// Value: the number of open files that can write to the file.
     pub const WRITERS: Self = Self(45);
     /// Returns whole `lock:` lines of `fdinfo` for an open file and an owner's locks through it.
-    /// Args: lock owner, the number of lines to skip, 0, process. Release 0.3.0 fails with `EINVAL`.
+    /// Args: lock owner, the number of lines to skip, 0, process. Release 0.3.0 refuses it.
     pub const LIST_LOCKS: Self = Self(50);
     /// Declares that the open file's shared mappings are uncached, which ends [`Self::MAP`] access
     /// for the mount. Fails with `ENODEV` unless the file is in memory.

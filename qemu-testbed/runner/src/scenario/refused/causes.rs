@@ -160,7 +160,25 @@ fn namespaces(cluster: &mut Cluster) -> Result<()> {
         refusal.context(change)?;
     }
     cluster.migrate(&id, 3)?;
-    cluster.sh(1, &format!("clusterctl job kill {job}")).map(drop)
+    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
+    // The second has the namespaces of `bwrap --unshare-all`, where processes have other IDs.
+    ["-r", "-rpfmnuiC --mount-proc"].iter().try_for_each(|options| sandbox(cluster, options))
+}
+
+/// A move, `explain` and the plan of a drain give each process of a sandbox the same reason.
+fn sandbox(cluster: &Cluster, options: &str) -> Result<()> {
+    let job = cluster.run(1, &format!("-- unshare {options} sh -c 'sleep 9995; :'"))?;
+    let inside = [cluster.find(1, job, "sleep")?, cluster.find(1, job, "sh")?];
+    let plan = cluster.sh(1, "clusterctl drain --dry-run node1 2>&1; :")?;
+    for id in inside {
+        refused(cluster, &as_user(&migrate(&id, 2)), &["R24 namespaces"])?;
+        let said = cluster.sh(1, &as_user(&format!("clusterctl explain {id} 2>&1; :")))?;
+        ensure!(said.contains("R24 namespaces"), "explain says: {said}");
+        let line = plan.lines().find(|line| line.trim_start().starts_with(&format!("{id} ")));
+        let is_refused = |line: &str| line.contains("cannot move") && line.contains("R24");
+        ensure!(line.is_some_and(is_refused), "the plan for {id} is wrong:\n{plan}");
+    }
+    cluster.sh(1, &format!("clusterctl job kill -s KILL {job}")).map(drop)
 }
 
 /// Runs an interactive shell that shares its process group with `cat`. Prints the result of moving
