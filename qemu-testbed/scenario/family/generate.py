@@ -31,7 +31,7 @@ class Family:
         self.calls: list[tuple[str, str]] = []
         self.members = {"p0": Holdings("")}
         self.kinds = [KINDS[seed % len(KINDS)], self.pick(*KINDS), self.pick(*FILES)]
-        # The kind of each descriptor, and the path or address that it was made with.
+        # The kind of each descriptor, and its path, its address or a descriptor that wakes it.
         self.kind: dict[str, str] = {}
         self.place: dict[str, str] = {}
         self.channels: list[tuple[str, str]] = []
@@ -128,6 +128,10 @@ class Family:
         fds = self.new(who, kind, words, path)
         if kind == "inotify":
             self.do(who, f"watch {fds[0]} {path}")
+        if kind == "epoll":
+            watched = self.create(who, self.pick("pipe", "pair", "eventfd"))
+            self.do(who, f"epoll_ctl {fds[0]} {watched[0]} EPOLL_CTL_ADD")
+            self.place[fds[0]] = watched[-1]
         return fds
 
     def close(self, who: str, fd: str) -> None:
@@ -161,7 +165,7 @@ class Family:
     def lock(self, fd: str) -> str:
         command = self.pick("F_SETLK", "F_SETLK", "F_GETLK", "F_OFD_SETLK", "F_OFD_GETLK")
         kind = self.pick("F_WRLCK", "F_WRLCK", "F_RDLCK", "F_UNLCK" if "SET" in command else "0")
-        span = f"{self.pick(*['SEEK_SET'] * 5, 'SEEK_CUR')} {self.pick(0, 10)} {self.pick(0, 10)}"
+        span = f"{self.pick(*['SEEK_SET'] * 5, 'SEEK_CUR')} {self.pick(0, 10)} {self.pick(0, 20)}"
         flock = f"flock {fd} {self.pick('LOCK_EX', 'LOCK_EX', 'LOCK_SH', 'LOCK_UN')}"
         return self.pick(flock, *[f"lock {fd} {command} {kind} {span}"] * 2)
 
@@ -192,8 +196,8 @@ class Family:
             return self.file_calls(fd)
         if kind in STREAMS:
             calls = [f"read {fd} {self.pick(1, 4096)}", f"write {fd} {self.pick(1, 300)} {byte}"]
-            if self.kind[other] in FILES:
-                calls += [f"sendfile {fd} {other} 300", f"splice {fd} {other} 300"]
+            for file in [it for it in self.members[who].fds if self.kind[it] in FILES][-1:]:
+                calls.append(self.pick(f"sendfile {fd} {file} 300", f"splice {fd} {file} 300"))
             is_pipe = kind in ("pipe", "fifo")
             rare = f"reopen {fd} {{}} O_RDWR" if is_pipe else f"shutdown {fd} SHUT_WR"
             return [*calls * 3, f"poll {fd}", rare]
@@ -205,8 +209,8 @@ class Family:
         return {
             "listener": [f"connect {{}} {place}", f"accept {fd} {{}}", f"poll {fd}"],
             "eventfd": [f"add {fd} {byte}", f"read {fd} 8", f"poll {fd}"],
-            "epoll": [*[f"epoll_ctl {fd} {other} EPOLL_CTL_ADD", f"epoll_wait {fd}"] * 2,
-                      f"epoll_ctl {fd} {other} EPOLL_CTL_DEL"],
+            "epoll": [*[f"add {place} {byte}", f"epoll_wait {fd}"] * 2,
+                      f"epoll_ctl {fd} {other} {self.pick('EPOLL_CTL_ADD', 'EPOLL_CTL_DEL')}"],
             "timerfd": [f"arm {fd} 1", f"arm {fd} {1 << 31}", f"is_armed {fd}", f"read {fd} 8"],
             "pidfd": [f"poll {fd}", f"pidfd_kill {fd} 0"],
             "pty": [*[f"write {fd} 1 {byte}", f"read {fd} 1"] * 2, f"poll {fd}", f"control {fd}"],
@@ -264,7 +268,7 @@ class Family:
         early, late = self.chance(60), self.chance(40)
         self.move(sender, 100 * early, "node2", "node3")
         near, far = self.channel(sender, receiver)
-        fd = self.pick(*self.create(sender, kind))
+        fd = self.pick(*(ends := self.create(sender, kind)))
         if kind in FILES and self.chance(60):
             self.map(sender, fd)
         for _ in range(self.dice.randrange(3)):
@@ -280,8 +284,23 @@ class Family:
             self.map(receiver, got)
         for _ in range(self.dice.randrange(3, 8)):
             self.move(self.pick(sender, receiver), 6)
-            who, its = self.pick((receiver, got), (receiver, got), (sender, fd))
+            who, its = self.pick((receiver, got), (receiver, got), (sender, self.pick(*ends)))
             self.use(who, its) if self.chance(65) else self.work(who)
+
+    def contend(self) -> None:
+        """Two members lock one file, which both have opened or one has inherited."""
+        first, kind = self.anyone(), self.pick("file", "shm", self.kinds[-1])
+        fd = self.create_file(first, kind)[0]
+        self.do(first, self.lock(fd))
+        if kind in ("file", "shm") and self.chance(70) or len(self.members) > MEMBERS_MAX:
+            second = self.anyone(first)
+            other = self.new(second, kind, f"open {{}} {self.place[fd] or 'disk/a'} O_RDWR")[0]
+        else:
+            second, other = self.bear(first), fd
+        for _ in range(self.dice.randrange(4, 9)):
+            who, its = self.pick((first, fd), (second, other))
+            self.move(who, 20)
+            self.do(who, self.lock(its)) if self.chance(80) else self.use(who, its)
 
     def before_exec(self, who: str) -> str:
         fds = self.members[who].fds
@@ -292,7 +311,7 @@ class Family:
                          f"listen {name} disk/{self.name('s')} SOCK_STREAM",
                          "prctl PR_SET_PDEATHSIG SIGORPHANED", f"priority {self.anyone()}")
 
-    def bear(self, who: str) -> None:
+    def bear(self, who: str) -> str:
         mine, ends = self.members[who], []
         if who != "p0" and self.chance(50):
             ends = self.create(who, "pair")
@@ -309,6 +328,7 @@ class Family:
         if ends and self.chance(70):
             self.close(who, ends[0])
             self.close(child, ends[1])
+        return child
 
     def end(self, who: str) -> None:
         killer, parent = self.anyone(who), self.members[who].parent
@@ -358,6 +378,8 @@ class Family:
             self.create(who, self.pick(*self.kinds))
         elif 67 <= roll < 71 and self.channels:
             self.receive(who, self.pick(*self.pick(*self.channels)))
+        elif 71 <= roll < 79:
+            self.contend()
         else:
             self.work(who)
 
