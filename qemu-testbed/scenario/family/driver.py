@@ -16,6 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from generate import KINDS, generate
 from members import CONSTANTS, HANG_S, HUNG, MOVES, VOID, Founder, Request, Run, pause
@@ -136,7 +137,7 @@ class Driver:
                 notes.append(f"node{before + 1}" + f" to {after + 1}" * (after != before))
                 if result != expected:
                     failure = Failure(title, calls[:index + 1], result, notes, seconds)
-                    failure.events = events(run) if self.options.events else []
+                    failure.events = events(run)
                     if HUNG not in result and name != "end":
                         run.limit_s = PATIENCE_S
                         run.call(END)
@@ -169,6 +170,8 @@ class Driver:
             again = self.plainly(line for line, _ in family.calls)
             assert again == family.calls, f"plain runs differ in {failure.show()}"
             say(f"seed {seed} fails at call {len(failure.calls)}: {failure.key()}")
+            if self.options.verbose:
+                say(failure.show())
         return failure
 
     def replay(self, text: str) -> Failure | None:
@@ -208,13 +211,22 @@ class Driver:
     def each(self, work: Callable, items: Iterable) -> list:
         return list(self.pool.map(work, items))
 
+    def search(self) -> list[Failure | None]:
+        """A seed's moves may all be refused, so further ones make up for kinds that are missing."""
+        found = self.each(self.try_seed, self.options.seeds)
+        for step in range(1, 4) if self.options.complete else ():
+            first = (max(self.options.seeds) // len(KINDS) + step) * len(KINDS)
+            missing = [first + index for index, it in enumerate(KINDS) if not self.seen[it]]
+            found += self.each(self.try_seed, missing)
+        return found
+
     def run(self) -> list[str]:
         """Returns what has gone wrong."""
         options = self.options
         with ThreadPoolExecutor(options.lanes) as self.pool:
             problems = [it.key() for it in self.each(self.replay, options.replay) if it]
             groups: dict[str, list[Failure]] = {}
-            for failure in filter(None, self.each(self.try_seed, options.seeds)):
+            for failure in filter(None, self.search()):
                 groups.setdefault(failure.key(), []).append(failure)
             self.report()
             seen = self.seen.copy()
@@ -256,16 +268,23 @@ def seeds(text: str) -> list[int]:
     return [seed for span in spans for seed in range(int(span[0]), int(span[-1]) + 1)]
 
 
+def replays(path: str) -> list[str]:
+    """A line that is indented continues the one before it."""
+    lines = Path(path).read_text().replace("\n ", " ").splitlines()
+    return [it for it in lines if it and not it.startswith("#")]
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     add = parser.add_argument
     add("--seeds", type=seeds, default=[], help="such as 0-99,120")
     add("--replay", action="append", default=[], metavar="CALLS", help="separated by semicolons")
+    add("--replay-file", dest="replay", action="extend", type=replays, help="several such lists")
     add("--complete", action="store_true", help="fail unless each rare case has occurred")
     add("--seconds", type=float, default=1500, help="begin no seed or reduction after this time")
     add("--share", type=float, default=1, help="the part of that time in which seeds may begin")
     add("--lanes", type=int, default=4, help="how many families run at once")
-    add("--no-events", dest="events", action="store_false")
+    add("--verbose", action="store_true", help="also show each failure before it is reduced")
     add("--plain", action="store_true", help="compare two runs outside a job; needs no cluster")
     add("--program", default="/usr/lib/holon-testbed/family-static")
     add("--user", default="user")

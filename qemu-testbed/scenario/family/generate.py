@@ -265,22 +265,25 @@ class Family:
         """The first time, at least one of the two is sent away."""
         sender = self.anyone()
         receiver = self.anyone(sender)
-        early, late = self.chance(60), self.chance(40)
+        early, late = self.chance(65), self.chance(35)
         self.move(sender, 100 * early, "node2", "node3")
+        if kind in FILES and self.chance(15):
+            self.do(sender, "thread shm/")
         near, far = self.channel(sender, receiver)
         fd = self.pick(*(ends := self.create(sender, kind)))
         if kind in FILES and self.chance(60):
             self.map(sender, fd)
         for _ in range(self.dice.randrange(3)):
             self.use(sender, fd)
-        self.move(sender, 25)
+        if self.chance(100 * early if is_first else 30):
+            self.do(sender, f"leave {self.pick('node2', 'node3')}")
         self.do(sender, f"send {near} {fd}")
         if self.chance(40):
             self.close(sender, fd)
         self.move(receiver, 100 * (late or is_first and not early), "node2", "node3")
         if not is_first and self.chance(10) or not (got := self.receive(receiver, far)):
             return
-        if self.kind[got] in FILES and self.chance(60):
+        if self.kind[got] in FILES and self.chance(80):
             self.map(receiver, got)
         for _ in range(self.dice.randrange(3, 8)):
             self.move(self.pick(sender, receiver), 6)

@@ -3,8 +3,9 @@
 A call is a line such as `p2 mmap f3 m1 PROT_READ MAP_SHARED`: the member that makes it, its name in
 `programs/family.c`, and its arguments. Names with p, f and m are processes, descriptors and
 mappings. Those with `disk/`, `shm/`, `@` and `port` are paths and addresses of the run's own.
-`p2 move node3` moves a member as the balancer would, and `p2 race node3` does so during the next
-calls. A call that names something which does not exist is void, so any line can be left out.
+`p2 move node3` moves a member as the balancer would, `race` does so during the next calls, and
+`leave` only if it is at home. A call that names something which does not exist is void, so any
+line can be left out.
 """
 
 import contextlib
@@ -25,7 +26,7 @@ import time
 HOME = "node1"
 VOID, DIED, HUNG = "void", "died", "no answer"
 BIRTHS = ("fork", "spawn", "vfork")
-MOVES = ("move", "race")
+MOVES = ("move", "race", "leave")
 # This exceeds the time for which a call waits for its return home, at the testbed's timescale.
 HANG_S = 50.0
 CONSTANTS = {
@@ -96,7 +97,7 @@ class Founder:
         self.member = Member(f"{self.disk}/p0")
         words = ["setpriv", "--reuid", user, "--regid", user, "--init-groups", "--reset-env"]
         words += "clusterctl run -d --balance --".split() if is_job else []
-        words += [program, self.member.path, replies]
+        words += [program, self.member.path, replies, "job" if is_job else "plain"]
         self.child = subprocess.Popen(words, cwd=self.disk, stdin=subprocess.DEVNULL,
                                       stdout=subprocess.PIPE, start_new_session=True, umask=0o22)
         if is_job:
@@ -193,6 +194,8 @@ class Run:
         known = self.unreaped if name == "wait" else self.living
         if who not in self.living or any(it not in known for it in named):
             return VOID
+        if name == "leave" and self.living[who].slot:
+            return "is away"
         if name in MOVES:
             return self.move(who, words[0], name == "race")
         if name in BIRTHS:

@@ -3,11 +3,13 @@
 import re
 from collections.abc import Callable, Iterator
 
+from members import BIRTHS, MOVES
+
 NAME = re.compile(r"\b[fm]\d+\b|(?:disk|shm)/\w+|@\w+|port\d+")
 # Calls that change nothing.
 LOOKS = {"stat", "poll", "pread", "load", "copy_out", "epoll_wait", "is_armed", "ids", "ids_of",
          "signals"}
-STRUCTURE = {"fork", "spawn", "vfork", "move", "race"}
+STRUCTURE = {*BIRTHS, *MOVES}
 
 
 def verb(line: str) -> str:

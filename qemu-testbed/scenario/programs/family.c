@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 //
-// family ORDERS REPLIES: a member of the families of scenario/family. It makes one call for each
-// line "SERIAL READY NAME WORD..." of the named pipe ORDERS, answers "SERIAL SLOT RESULT" on the
-// named pipe REPLIES, and exits at the end of its orders. SLOT tells on which node it is then.
+// family ORDERS REPLIES job|plain: a member of the families of scenario/family. It makes one call
+// for each line "SERIAL READY NAME WORD..." of the named pipe ORDERS, answers "SERIAL SLOT RESULT"
+// on the named pipe REPLIES, and exits at the end of its orders. SLOT is its node after the call.
 //
 // Descriptors and mappings are named by their index in a table. No call blocks: one that could
 // polls first, and is made only if that gives READY, or if READY is negative.
@@ -54,9 +54,12 @@
 static struct {
 	signed char fds[NAMES];
 	int orders, replies;
+	bool is_in_job;
 	long serial;
 	// Only real-time signals can be counted, because others merge.
 	volatile int queued, parent_deaths, broken_pipes, hangups;
+	// The errno that has ended a further thread. It spoils the results of later calls.
+	volatile int thread_error;
 } self;
 
 static char *maps[NAMES], *program, detail[200], buffer[70000];
@@ -85,7 +88,7 @@ __attribute__((format(printf, 1, 2))) static long tell(const char *format, ...)
 
 static void reply(const char *result)
 {
-	int fd = open("/proc/sys/holon/slot", O_RDONLY);
+	int fd = self.is_in_job ? open("/proc/sys/holon/slot", O_RDONLY) : -1;
 	char slot[8] = "";
 
 	if (fd >= 0 && (read(fd, slot, sizeof(slot) - 1) < 0 || close(fd)))
@@ -400,6 +403,23 @@ static void mask(int how)
 	sigprocmask(how, &all, NULL);
 }
 
+// Keeps making short-lived files in memory, as the worker of a data loader does, so that moves and
+// returns meet a process that is changing.
+static void *churn(void *directory)
+{
+	for (;; usleep(100000)) {
+		int fd = open(directory, O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
+		char *at = fd < 0 || ftruncate(fd, MAP_LEN) ? MAP_FAILED :
+			   mmap(NULL, MAP_LEN, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+
+		if (at == MAP_FAILED || (memset(at, 1, MAP_LEN), usleep(100000)) ||
+		    munmap(at, MAP_LEN) || close(fd)) {
+			self.thread_error = errno;
+			return NULL;
+		}
+	}
+}
+
 static void *idle(void *unused)
 {
 	for (;;)
@@ -412,7 +432,7 @@ static long do_thread(void)
 	pthread_t thread;
 
 	mask(SIG_BLOCK);
-	errno = pthread_create(&thread, NULL, idle, NULL);
+	errno = pthread_create(&thread, NULL, *word[0] ? churn : idle, strdup(word[0]));
 	mask(SIG_UNBLOCK);
 	return errno ? -1 : 0;
 }
@@ -432,13 +452,13 @@ static void join(const char *orders)
 // The command line that continues this member, or begins one with other orders.
 static char **command(char *orders)
 {
-	static char state[2 * sizeof(self) + 1], *words[5];
+	static char state[2 * sizeof(self) + 1], *words[4];
 
 	for (size_t i = 0; i < sizeof(self); i++) {
 		state[2 * i] = 'a' + ((unsigned char *)&self)[i] / 16;
 		state[2 * i + 1] = 'a' + ((unsigned char *)&self)[i] % 16;
 	}
-	return memcpy(words, (char *[]){ program, orders, "-", state, NULL }, sizeof(words));
+	return memcpy(words, (char *[]){ program, orders, state, NULL }, sizeof(words));
 }
 
 static long born(pid_t child)
@@ -616,6 +636,8 @@ static void serve(void)
 		*detail = 0;
 		describe(run(words + 2, numbers + 2, numbers[1]), result, sizeof(result));
 		may_fault = false;
+		if (self.thread_error && !strstr(result, "child="))
+			sprintf(result, "%s in a thread", strerrorname_np(self.thread_error));
 		reply(result);
 	}
 	_exit(len ? errno : 0);
@@ -651,18 +673,19 @@ int main(int argc, char **argv)
 	}
 	signal(SIGTTIN, SIG_IGN);
 	signal(SIGTTOU, SIG_IGN);
-	if (argc == 3) {
+	if (argc == 4) {
 		memset(self.fds, -1, NAMES);
 		self.orders = -1;
+		self.is_in_job = !strcmp(argv[3], "job");
 		self.replies = open(argv[2], O_WRONLY);
-	} else if (argc == 4) {
+	} else if (argc == 3) {
 		for (size_t i = 0; i < sizeof(self); i++)
-			((char *)&self)[i] = (argv[3][2 * i] - 'a') * 16 + argv[3][2 * i + 1] - 'a';
+			((char *)&self)[i] = (argv[2][2 * i] - 'a') * 16 + argv[2][2 * i + 1] - 'a';
 		for (int i = 0; i < NAMES; i++)
 			if (self.fds[i] >= 0 && fcntl(self.fds[i], F_GETFD) < 0)
 				self.fds[i] = -1;
 	} else {
-		return dprintf(2, "usage: family ORDERS REPLIES\n"), 2;
+		return dprintf(2, "usage: family ORDERS REPLIES job|plain\n"), 2;
 	}
 	if (strcmp(argv[1], "-"))
 		join(argv[1]);

@@ -6,6 +6,7 @@ use crate::rpc::request;
 use holon_api::rows::{BalanceRow, DecisionRow, Moved};
 use holon_api::{ApiError, Code, ProcessId};
 use sched_migrate::policy::balancer;
+use sched_migrate::Failure;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Instant;
@@ -125,6 +126,9 @@ fn force(balance: &Balance, process: ProcessId, to: u32) -> Result<Moved, ApiErr
     let running = |pid| {
         all.iter().find(|it| (it.job, it.pid, it.role) == (process.job, pid, 0) && it.pid > 1)
     };
+    if to == balance.node.own() {
+        return Err(error(Code::Refused, Failure::SameNode.name()));
+    }
     // Only the home splits a job.
     let depth = if record.home == balance.node.own() { 1 } else { all.len() };
     let lineage = std::iter::successors(running(process.pid), |it| running(it.parent));
