@@ -1,5 +1,7 @@
 //! The sockets that a job has in the node's network.
 
+use std::net::{IpAddr, Ipv4Addr};
+
 use ckpt::image::{Reader, Record, Writer};
 use ckpt::object::fd::inet::{Inet, Role, STATE_LEN};
 use ckpt::object::fd::node_socket::{Connection, End, Holder, NodeSocket, Place, Set, Source};
@@ -8,8 +10,10 @@ use ckpt::object::fd::{Fd, FileKind, Files};
 // The offsets in `struct kpi_inet`.
 const LOCAL: usize = 0;
 const PEER: usize = 16;
+const PROTOCOL: usize = 38;
 const STATE: usize = 48;
 const ERROR: usize = 60;
+const LOCKS: usize = 68;
 const SEND_SEQ: usize = 84;
 const RECEIVE_SEQ: usize = 88;
 const HAS_FIN: usize = 96;
@@ -54,6 +58,25 @@ fn a_reset_connection_keeps_its_unread_data() {
     it.isolate();
     assert_eq!((it.role(), it.state[ERROR]), (Role::Ended, 104));
     assert_eq!((&it.unread[..], &it.unsent[..]), (&b"in"[..], &b""[..]));
+}
+
+#[test]
+fn only_the_addresses_of_the_old_home_are_replaced() {
+    const UDP: (usize, u32) = (PROTOCOL, 17);
+    const BOUND: (usize, u32) = (LOCKS, 4);
+    let [old, new, other] = [1, 2, 3].map(|it| u32::from_le_bytes([10, 0, 0, it]));
+    let moved = |local, peer, fields: &[(usize, u32)]| {
+        let it = socket([5000, 6000], &[&[(LOCAL, local), (PEER, peer)], fields].concat(), "", "");
+        let state = it.state_on_node(|_| IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2))).expect("memory");
+        [LOCAL, PEER].map(|at| u32::from_le_bytes(*state[at..].first_chunk().expect("an address")))
+    };
+    assert_eq!(moved(old, old, &[]), [new, new]);
+    assert_eq!(moved(old, other, &[]), [new, new], "a forged connection stays on the node");
+    assert_eq!(moved(old, LOOPBACK, &[]), [new, LOOPBACK]);
+    assert_eq!(moved(old, other, &[(STATE, 7)]), [new, other]);
+    assert_eq!(moved(old, old, &[UDP]), [0, new]);
+    assert_eq!(moved(old, other, &[UDP, BOUND]), [new, other]);
+    assert_eq!(moved(0, old, &[UDP]), [0, old]);
 }
 
 fn encoded(set: Set) -> Option<(Files, Vec<u8>)> {

@@ -141,13 +141,24 @@ enum kpi_inet_holder kpi_inet_find(struct kpi_file *beside, const struct kpi_ine
 int kpi_inet_dump_unheld(struct kpi_file *beside, const struct kpi_inet *names,
 			 struct kpi_inet_parts *out);
 void kpi_inet_reset_on_close(void);
+/* An address has 16 bytes, and is mapped if it is one of IPv4. */
+bool kpi_inet_has_address(struct task_struct *task, const u8 *address);
+bool kpi_inet_address_beside(struct task_struct *task, u8 *address);
+
+/* What kpi_inet_finish() has to set, besides the socket's state. */
+struct kpi_inet_later {
+	u8 deferral;
+	bool clears_reuseport;
+};
 
 #define KPI_INET_PORT_SET_LEN 8192
 
 int kpi_inet_end_time_wait(const u8 *ports, bool is_trusted);
-/* Returns an error, or the `deferral` for kpi_inet_finish(). */
-int kpi_inet_create(const struct kpi_inet_parts *parts, struct kpi_file **out);
+int kpi_inet_create(const struct kpi_inet_parts *parts, bool shares_port,
+		    struct kpi_inet_later *later, struct kpi_file **out);
+void kpi_inet_share_port(struct kpi_file *file, struct kpi_inet_later *later);
 int kpi_inet_connect(struct kpi_inet_end *client, struct kpi_inet_end *server);
-void kpi_inet_finish(struct kpi_file *file, const struct kpi_inet *state, u8 deferral);
+void kpi_inet_finish(struct kpi_file *file, const struct kpi_inet *state,
+		     const struct kpi_inet_later *later);
 
 #endif

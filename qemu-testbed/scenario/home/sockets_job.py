@@ -175,6 +175,59 @@ def listeners():
     assert connect(both).getsockname()[1] == both.accept()[1][1]
 
 
+def shared_ports():
+    """The options that have let sockets share a port are cleared afterwards."""
+    groups = []
+    for kind, option in zip(KINDS, (socket.SO_REUSEPORT, SO_REUSEADDR), strict=True):
+        for cleared in (0,), (1,), (0, 1):
+            both, port = [socket.socket(AF_INET, kind) for _ in range(2)], 0
+            for sock in both:
+                sock.setsockopt(SOL_SOCKET, option, 1)
+                sock.bind(("127.0.0.1", port))
+                port = sock.getsockname()[1]
+                if kind != SOCK_DGRAM:
+                    sock.listen()
+            for index in cleared:
+                both[index].setsockopt(SOL_SOCKET, option, 0)
+            groups.append(both)
+
+    def through(both):
+        return connect(both[0]), select.select(both, [], [], 60)[0][0].accept()[0]
+
+    pairs = [through(both) for both in groups[:3]]
+    check = unchanged(*(sock for both in groups + pairs for sock in both))
+    yield
+    check()
+    for client, server in pairs + [through(both) for both in groups[:3]]:
+        client.send(b"x")
+        assert server.recv(9) == b"x"
+
+
+def address_of_home():
+    """The sockets get the address that the new home has in the same subnet."""
+    home = socket.gethostbyname(socket.gethostname())
+    listener, mapped = listen(host=home), listen(AF_INET6, "::")
+    pairs = [(socket.create_connection((home, it.getsockname()[1])), it.accept()[0])
+             for it in (listener, mapped)]
+    waiting = socket.create_connection(listener.getsockname())
+    receiver, sender = (socket.socket(AF_INET, SOCK_DGRAM) for _ in range(2))
+    receiver.bind((home, 0))
+    sender.connect(receiver.getsockname())
+    for sock in pairs[0][0], pairs[1][0], waiting, sender:
+        sock.send(b"before")
+    port = listener.getsockname()[1]
+    yield
+    with socket.socket(AF_INET, SOCK_DGRAM) as probe:
+        probe.connect((home, 9))
+        assert listener.getsockname() == (probe.getsockname()[0], port)
+    for client, server in [*pairs, (waiting, listener.accept()[0]), (sender, receiver)]:
+        assert server.recv(99) == b"before"
+        client.send(b"after")
+        assert server.recv(99) == b"after"
+    with socket.create_connection(listener.getsockname()) as late:
+        assert listener.accept()[1] == late.getsockname()
+
+
 def datagrams():
     for_each = []
     for family, host in HOSTS.items():
@@ -248,7 +301,8 @@ def flowing():
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
 flow = flowing()
 next(flow)
-cases = [unconnected, full_buffers, half_closed, listeners, datagrams, polled, routing]
+cases = [unconnected, full_buffers, half_closed, listeners, shared_ports, address_of_home,
+         datagrams, polled, routing]
 started = [case() for case in cases]
 for case in started:
     next(case)

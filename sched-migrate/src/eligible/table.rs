@@ -394,11 +394,10 @@ reasons! {
         HomeSocket: Move "is a socket that cannot be recreated on another home."
             "Move the job when the socket is closed. TCP, UDP, Unix and netlink route sockets move \
             with a job that takes its files along.";
-        HomeSocketOutside: Move "is a socket with a connection that leaves the job, or does not \
-            use a loopback address."
+        HomeSocketOutside: Move "is a socket with a connection that leaves the job."
             "Add --reset-connections to have the job find it reset afterwards, as after a network \
             failure. Such connections move with a job that is started with --addr.";
-        HomeSocketAddress: Move "is a socket that is bound to an address of the present home."
+        HomeSocketAddress: Move "is a socket that is bound to an address which its home lacks."
             "Have the program bind to localhost or to all addresses, or start the job with --addr.";
         HomeSocketState: Move "is a socket with state that does not move: multicast, bound to a \
             device, with a filter, TLS, IPsec or timestamping, or with urgent data, errors or \

@@ -54,7 +54,7 @@ pub struct Set {
     pub connections: Vec<Connection>,
 }
 
-/// A TCP connection over the loopback. Each byte is in only one of the four queues of its ends.
+/// A TCP connection within one node. Each byte is in only one of the four queues of its ends.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Connection {
     /// The end that connects.
@@ -99,11 +99,12 @@ impl Connection {
     fn is_valid(&self) -> bool {
         let (client, server) = (&self.client.socket, &self.server.socket);
         let is_end = |it: &Inet| {
-            it.is_known() && matches!(it.role(), Role::Connecting | Role::Connection | Role::Ended)
+            it.is_known()
+                && matches!(it.role(), Role::Connecting | Role::Connection | Role::Ended)
+                && !it.local().ip().is_unspecified()
         };
         is_end(client)
             && is_end(server)
-            && client.is_on_loopback()
             && (client.peer(), server.peer()) == (Some(server.local()), Some(client.local()))
             && self.client.holder != Holder::Listener
     }
@@ -158,7 +159,7 @@ impl Set {
         self.singles.iter_mut().chain(ends)
     }
 
-    /// Whether every connection stays within the job.
+    /// Whether every connection stays within the job. See also [`Inet::state_on_node`].
     fn is_valid(&self) -> bool {
         let is_single = |it: &Inet| !matches!(it.role(), Role::Connecting | Role::Connection);
         let has_listener = |Connection { server, .. }: &Connection| {

@@ -1,5 +1,7 @@
 //! The TCP, UDP and routing sockets that a job has in the node's network.
 
+use core::net::{IpAddr, Ipv6Addr};
+
 use rust_alloc::vec::Vec;
 
 use super::address::{dump, raw_parts, raw_state, state_bytes, Socket};
@@ -86,6 +88,29 @@ impl FileRef {
     }
 }
 
+fn mapped(address: IpAddr) -> [u8; 16] {
+    match address {
+        IpAddr::V4(it) => it.to_ipv6_mapped().octets(),
+        IpAddr::V6(it) => it.octets(),
+    }
+}
+
+impl Task {
+    /// Whether a socket of its network can be bound to the address, without `IP_FREEBIND`.
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        // SAFETY: a live task, and 16 readable bytes.
+        unsafe { raw::kpi_inet_has_address(self.as_raw(), mapped(address).as_ptr()) }
+    }
+
+    /// The address of an interface of its network whose subnet contains `other`.
+    pub fn address_in_subnet_of(&self, other: IpAddr) -> Option<IpAddr> {
+        let mut bytes = mapped(other);
+        // SAFETY: a live task, and 16 writable bytes.
+        let is_found = unsafe { raw::kpi_inet_address_beside(self.as_raw(), bytes.as_mut_ptr()) };
+        is_found.then(|| Ipv6Addr::from(bytes).to_canonical())
+    }
+}
+
 impl CurrentTask {
     /// Makes the close of each of its TCP sockets reset the connection.
     pub fn reset_connections_on_close(&self) {
@@ -104,7 +129,7 @@ pub fn end_time_wait(ports: &[u8; PORT_SET_LEN], is_trusted: bool) -> Result {
 /// A restored socket that still lets the other sockets of its job share its port and connect to it.
 pub struct Unfinished {
     file: FileRef,
-    deferral: u8,
+    later: raw::kpi_inet_later,
 }
 
 /// What becomes of one end of a restored connection.
@@ -121,18 +146,27 @@ pub enum Use {
 
 impl Unfinished {
     /// Recreates a socket that is not an end of a live TCP connection, in the caller's network.
+    /// With `shares_port`, it is as after [`Self::share_port`] from the start.
     #[inline(never)]
-    pub fn create(socket: Socket<&[u8]>) -> Result<Self> {
+    pub fn create(socket: Socket<&[u8]>, shares_port: bool) -> Result<Self> {
         let (parts, mut file) = (raw_parts(&socket)?, core::ptr::null_mut());
-        // SAFETY: buffers that the shim only reads, and a writable pointer.
-        let deferral =
-            Errno::check(unsafe { raw::kpi_inet_create(&raw const parts, &raw mut file) })?;
+        let mut later = raw::kpi_inet_later::default();
+        // SAFETY: buffers that the shim only reads, and writable pointers.
+        Errno::check(unsafe {
+            raw::kpi_inet_create(&raw const parts, shares_port, &raw mut later, &raw mut file)
+        })?;
         // SAFETY: it comes with a reference.
         let file = unsafe { FileRef::from_raw(file) }.ok_or(Errno::EIO)?;
-        Ok(Self { file, deferral: deferral as u8 })
+        Ok(Self { file, later })
     }
 
-    /// Recreates a connection over the loopback, and returns its client and its accepted server.
+    /// Gives it the options with which its user could bind another socket to its port.
+    pub fn share_port(&mut self) {
+        // SAFETY: a live socket that the shim has created, and a writable structure.
+        unsafe { raw::kpi_inet_share_port(self.file.as_raw(), &raw mut self.later) }
+    }
+
+    /// Recreates a connection within the node, and returns its client and its accepted server.
     #[inline(never)]
     pub fn connect(
         client: (Socket<&[u8]>, Use),
@@ -148,14 +182,16 @@ impl Unfinished {
         // SAFETY: each is null or comes with a reference, even after a failure.
         let files = [client.file, server.file].map(|it| unsafe { FileRef::from_raw(it) });
         Errno::check(result)?;
-        Ok(files.map(|it| it.map(|file| Self { file, deferral: 0 })))
+        Ok(files.map(|it| it.map(|file| Self { file, later: raw::kpi_inet_later::default() })))
     }
 
     /// Gives it the rest of its [`Socket::state`].
     pub fn finish(self, state: &[u8]) -> Result<FileRef> {
         let state = raw_state(state)?;
-        // SAFETY: a live socket that the shim has created, and a valid pointer.
-        unsafe { raw::kpi_inet_finish(self.file.as_raw(), &raw const state, self.deferral) };
+        // SAFETY: a live socket that the shim has created, and valid pointers.
+        unsafe {
+            raw::kpi_inet_finish(self.file.as_raw(), &raw const state, &raw const self.later)
+        };
         Ok(self.file)
     }
 }

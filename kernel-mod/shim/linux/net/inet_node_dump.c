@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /* Examines a job's sockets in the node's network, and finds the other ends of its connections. */
 #include <linux/fdtable.h>
+#include <linux/inetdevice.h>
+#include <net/addrconf.h>
 #include <net/inet6_hashtables.h>
 
 #include "address.h"
@@ -143,4 +145,87 @@ void kpi_inet_reset_on_close(void)
 			sock_no_linger(sk);
 		fput(file);
 	}
+}
+
+bool kpi_inet_has_address(struct task_struct *task, const u8 *bytes)
+{
+	struct net *net = holon_task_get_net(task);
+	struct in6_addr address;
+	unsigned int type;
+	bool has_it;
+
+	if (!net)
+		return false;
+	memcpy(&address, bytes, sizeof(address));
+	if (ipv6_addr_v4mapped(&address)) {
+		type = inet_addr_type(net, address.s6_addr32[3]);
+		has_it = type == RTN_LOCAL || type == RTN_BROADCAST || type == RTN_MULTICAST;
+	} else {
+		has_it = ipv6_addr_is_multicast(&address) ||
+			 ipv6_chk_addr(net, &address, NULL, false);
+	}
+	put_net(net);
+	return has_it;
+}
+
+static bool node_find_four(struct net_device *device, __be32 *address)
+{
+	const struct in_device *inet = __in_dev_get_rcu(device);
+	const struct in_ifaddr *own;
+
+	if (!inet)
+		return false;
+	in_dev_for_each_ifa_rcu(own, inet) {
+		if (inet_ifa_match(*address, own)) {
+			*address = own->ifa_local;
+			return true;
+		}
+	}
+	return false;
+}
+
+static bool node_find_six(struct net_device *device, struct in6_addr *address)
+{
+	const u32 unsuitable = IFA_F_TENTATIVE | IFA_F_TEMPORARY | IFA_F_DEPRECATED;
+	const struct inet6_dev *inet = __in6_dev_get(device);
+	const struct inet6_ifaddr *own;
+
+	if (!inet)
+		return false;
+	list_for_each_entry_rcu(own, &inet->addr_list, if_list) {
+		if (!(READ_ONCE(own->flags) & unsuitable) &&
+		    ipv6_prefix_equal(address, &own->addr, own->prefix_len)) {
+			*address = own->addr;
+			return true;
+		}
+	}
+	return false;
+}
+
+static bool node_find_address(struct net *net, struct in6_addr *address)
+{
+	struct net_device *device;
+
+	guard(rcu)();
+	for_each_netdev_rcu(net, device) {
+		if (ipv6_addr_v4mapped(address) ? node_find_four(device, &address->s6_addr32[3]) :
+						  node_find_six(device, address))
+			return true;
+	}
+	return false;
+}
+
+bool kpi_inet_address_beside(struct task_struct *task, u8 *bytes)
+{
+	struct net *net = holon_task_get_net(task);
+	struct in6_addr address;
+	bool is_found;
+
+	if (!net)
+		return false;
+	memcpy(&address, bytes, sizeof(address));
+	is_found = node_find_address(net, &address);
+	memcpy(bytes, &address, sizeof(address));
+	put_net(net);
+	return is_found;
 }

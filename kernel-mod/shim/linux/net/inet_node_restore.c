@@ -27,8 +27,9 @@ static bool node_is_time_wait(const struct sock *sk)
 static bool node_has_loopback_peer(const struct sock *sk)
 {
 	if (sk->sk_family == AF_INET6 && !ipv6_addr_v4mapped(&sk->sk_v6_daddr))
-		return ipv6_addr_loopback(&sk->sk_v6_daddr);
-	return ipv4_is_loopback(sk->sk_daddr);
+		return ipv6_addr_loopback(&sk->sk_v6_daddr) ||
+		       ipv6_addr_equal(&sk->sk_v6_daddr, &sk->sk_v6_rcv_saddr);
+	return ipv4_is_loopback(sk->sk_daddr) || sk->sk_daddr == sk->sk_rcv_saddr;
 }
 
 int kpi_inet_end_time_wait(const u8 *ports, bool is_trusted)
@@ -217,7 +218,23 @@ static int node_restore_tcp(struct socket *sock, const struct kpi_inet_parts *pa
 	       xchg(&inet_csk(sock->sk)->icsk_accept_queue.rskq_defer_accept, 0);
 }
 
-int kpi_inet_create(const struct kpi_inet_parts *parts, struct kpi_file **out)
+/* Listeners need SO_REUSEPORT. For UDP, that would change which socket gets a datagram. */
+static void node_share_port(struct sock *sk, struct kpi_inet_later *later)
+{
+	lock_sock(sk);
+	sk->sk_reuse = SK_CAN_REUSE;
+	if (sk_is_tcp(sk) && !sk->sk_reuseport)
+		sk->sk_reuseport = later->clears_reuseport = true;
+	release_sock(sk);
+}
+
+void kpi_inet_share_port(struct kpi_file *f, struct kpi_inet_later *later)
+{
+	node_share_port(holon_real_socket((struct file *)f)->sk, later);
+}
+
+int kpi_inet_create(const struct kpi_inet_parts *parts, bool shares_port,
+		    struct kpi_inet_later *later, struct kpi_file **out)
 {
 	const struct kpi_inet *it = &parts->state;
 	const struct cred *own;
@@ -230,6 +247,8 @@ int kpi_inet_create(const struct kpi_inet_parts *parts, struct kpi_file **out)
 	if (!own)
 		return -ENOMEM;
 	sock = node_new(parts);
+	if (!IS_ERR(sock) && shares_port)
+		node_share_port(sock->sk, later);
 	if (IS_ERR(sock))
 		rc = PTR_ERR(sock);
 	else if (it->family == AF_NETLINK)
@@ -239,8 +258,9 @@ int kpi_inet_create(const struct kpi_inet_parts *parts, struct kpi_file **out)
 	else
 		rc = node_restore_udp(sock, parts);
 	put_cred(revert_creds(own));
+	later->deferral = max(rc, 0);
 	if (rc >= 0)
-		return node_wrap(sock, out) ?: rc;
+		return node_wrap(sock, out);
 	if (!IS_ERR(sock))
 		sock_release(sock);
 	return rc;
@@ -480,13 +500,16 @@ int kpi_inet_connect(struct kpi_inet_end *client, struct kpi_inet_end *server)
 	return node_deliver(it.accepted, server, node_deliver(it.connected, client, rc));
 }
 
-void kpi_inet_finish(struct kpi_file *f, const struct kpi_inet *it, u8 deferral)
+void kpi_inet_finish(struct kpi_file *f, const struct kpi_inet *it,
+		     const struct kpi_inet_later *later)
 {
 	struct sock *sk = holon_real_socket((struct file *)f)->sk;
 	const bool is_connection = sk_is_tcp(sk) && inet_sk(sk)->inet_dport;
 
 	lock_sock(sk);
 	sk->sk_reuse = !!it->reuse;
+	if (later->clears_reuseport)
+		sk->sk_reuseport = false;
 	if (!(it->locks & SOCK_BINDPORT_LOCK))
 		sk->sk_userlocks &= ~SOCK_BINDPORT_LOCK;
 	/* If it kept its port without its address, it would get the wildcard unchecked. */
@@ -494,7 +517,7 @@ void kpi_inet_finish(struct kpi_file *f, const struct kpi_inet *it, u8 deferral)
 		sk->sk_userlocks &= ~SOCK_BINDADDR_LOCK;
 	if (sk_is_tcp(sk) && sk->sk_state == TCP_LISTEN) {
 		WRITE_ONCE(sk->sk_max_ack_backlog, it->limit & INT_MAX);
-		WRITE_ONCE(inet_csk(sk)->icsk_accept_queue.rskq_defer_accept, deferral);
+		WRITE_ONCE(inet_csk(sk)->icsk_accept_queue.rskq_defer_accept, later->deferral);
 	} else {
 		WRITE_ONCE(sk->sk_shutdown, sk->sk_shutdown | (it->shutdown & SHUTDOWN_MASK));
 	}

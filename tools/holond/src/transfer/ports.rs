@@ -16,14 +16,15 @@ use ckpt::object::fd::node_socket::Holder;
 use ckpt::object::fd::FileKind;
 use ckpt::stored::Images;
 use holon_uapi::proc::ROLE_SURROGATE;
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::ifaddrs::getifaddrs;
+use nix::sys::socket::{setsockopt, sockopt, SockaddrStorage};
 use procfs::net::{self, TcpState};
 use procfs::process::{FDTarget, Process};
 use procfs::ProcError;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,6 +64,19 @@ impl Port {
             && (self.used, other.used) != (Use::Connection, Use::Connection)
             && (covers(self.address, other.address) || covers(other.address, self.address))
     }
+
+    /// The port as it is restored on this node, if that has an address in the old home's subnet.
+    fn on_node(self, own: &[(IpAddr, IpAddr)]) -> Self {
+        let old = self.address.ip();
+        let is_in_subnet = |(address, mask): &&(IpAddr, IpAddr)| match (*address, *mask, old) {
+            (IpAddr::V4(it), IpAddr::V4(mask), IpAddr::V4(old)) => it & mask == old & mask,
+            (IpAddr::V6(it), IpAddr::V6(mask), IpAddr::V6(old)) => it & mask == old & mask,
+            _ => false,
+        };
+        let is_kept = old.is_loopback() || own.iter().any(|it| it.0 == old);
+        let new = own.iter().find(is_in_subnet).filter(|_| !is_kept).map_or(old, |it| it.0);
+        Self::new(self.used, SocketAddr::new(new, self.address.port()))
+    }
 }
 
 impl fmt::Display for Port {
@@ -74,8 +88,20 @@ impl fmt::Display for Port {
 /// An open socket of this node.
 struct Socket {
     port: Port,
+    /// It has no peer on another machine.
+    is_inner: bool,
     inode: u64,
     uid: u32,
+}
+
+/// The addresses of this node, with their masks.
+fn own_addresses() -> Result<Vec<(IpAddr, IpAddr)>> {
+    let ip = |it: SockaddrStorage| {
+        let four = it.as_sockaddr_in().map(|it| it.ip().into());
+        four.or_else(|| it.as_sockaddr_in6().map(|it| it.ip().into()))
+    };
+    let all = getifaddrs().context("cannot list the node's addresses")?;
+    Ok(all.filter_map(|it| ip(it.address?).zip(ip(it.netmask?))).collect())
 }
 
 /// A kernel without IPv6 lacks those tables.
@@ -89,10 +115,14 @@ fn both<T>(tables: [Result<Vec<T>, ProcError>; 2]) -> Result<Vec<T>> {
 fn sockets() -> Result<Vec<Socket>> {
     let tcp = both([net::tcp(), net::tcp6()])?.into_iter().map(|it| {
         let used = if it.state == TcpState::Listen { Use::Listener } else { Use::Connection };
-        Socket { port: Port::new(used, it.local_address), inode: it.inode, uid: it.uid }
+        let port = Port::new(used, it.local_address);
+        let (own, peer) = (port.address.ip(), it.remote_address.ip().to_canonical());
+        let is_inner = used == Use::Listener || own.is_loopback() || own == peer;
+        Socket { port, is_inner, inode: it.inode, uid: it.uid }
     });
     let udp = both([net::udp(), net::udp6()])?.into_iter().map(|it| Socket {
         port: Port::new(Use::Datagram, it.local_address),
+        is_inner: true,
         inode: it.inode,
         uid: it.uid,
     });
@@ -161,9 +191,9 @@ pub(crate) fn of_job(job: &Candidate) -> Result<Vec<Port>, Blocked> {
     let user = job.record.account.uid;
     let is_remote =
         |it: &Socket| job.remote_sockets.contains(&it.inode) && (user == 0 || it.uid == user);
-    let ports = all.iter().filter(|it| own.contains(&it.inode) || is_remote(it)).map(|it| it.port);
-    // A connection that uses another address is reset, and then has no port.
-    let kept = ports.filter(|it| it.used != Use::Connection || it.address.ip().is_loopback());
+    let used = all.iter().filter(|it| own.contains(&it.inode) || is_remote(it));
+    // Any other connection is reset, and then has no port.
+    let kept = used.filter(|it| it.is_inner).map(|it| it.port);
     Ok(BTreeSet::from_iter(kept).into_iter().collect())
 }
 
@@ -214,7 +244,9 @@ pub(crate) fn check_free(it: &Transfers, ports: &[Port], except: Option<&JobReco
         let remaining: HashSet<_> = sockets()?.iter().map(|it| it.inode).collect();
         taken.retain(|it| remaining.contains(&it.inode));
     }
-    match ports.iter().find(|port| taken.iter().any(|it| port.conflicts_with(it.port))) {
+    let own = own_addresses()?;
+    let mut wanted = ports.iter().map(|it| it.on_node(&own));
+    match wanted.find(|port| taken.iter().any(|it| port.conflicts_with(it.port))) {
         Some(port) => bail!("the job's port {port} is in use on {}", it.node.name()),
         None => Ok(()),
     }

@@ -71,6 +71,11 @@ pub struct Pending {
     pub is_connected: bool,
 }
 
+/// Whether the address means something else on another node.
+fn is_of_node(address: IpAddr) -> bool {
+    !address.is_loopback() && !address.is_unspecified()
+}
+
 impl Inet {
     /// Whether it is a TCP, UDP or routing socket.
     pub(crate) fn is_known(&self) -> bool {
@@ -125,13 +130,18 @@ impl Inet {
         self.local().ip().is_loopback() && self.peer().is_some_and(|it| it.ip().is_loopback())
     }
 
-    /// Whether it is a TCP connection whose addresses show that both ends are in one network
-    /// namespace. That of a job's own address contains only the job.
-    pub(crate) fn is_inner_connection(&self) -> bool {
+    /// Whether its addresses show that its peer is in the same network namespace.
+    pub fn has_near_peer(&self) -> bool {
         let own = self.local().ip();
         let is_near = |peer: IpAddr| peer.is_loopback() || own.is_loopback() || peer == own;
+        self.peer().is_some_and(|it| is_near(it.ip()))
+    }
+
+    /// Whether it is a TCP connection with such a peer. The namespace of a job's own address
+    /// contains only the job.
+    pub(crate) fn is_inner_connection(&self) -> bool {
         matches!(self.role(), Role::Connecting | Role::Connection | Role::Ended)
-            && self.peer().is_some_and(|it| is_near(it.ip()))
+            && self.has_near_peer()
     }
 
     /// Whether it is such a connection, or a listener that has yet to accept one.
@@ -166,8 +176,54 @@ impl Inet {
 
     /// Whether it has been bound to an address that another node would lack.
     pub fn is_bound_to_node(&self) -> bool {
-        let address = self.local().ip();
-        self.get(LOCKS) & BINDADDR_LOCK != 0 && !address.is_loopback() && !address.is_unspecified()
+        self.get(LOCKS) & BINDADDR_LOCK != 0 && is_of_node(self.local().ip())
+    }
+
+    /// Its state on a node that has `replace(address)` in place of each address of the old home.
+    pub fn state_on_node(
+        &self,
+        replace: impl Fn(IpAddr) -> IpAddr,
+    ) -> Result<Bytes, TryReserveError> {
+        let mut moved = Self { state: self.state.try_clone()?, ..Self::default() };
+        let (role, own) = (self.role(), self.local().ip());
+        let peer = self.peer().map(|it| it.ip()).filter(|peer| match role {
+            Role::Connecting | Role::Connection => true,
+            // That may be the end of a connection that has yet to be accepted.
+            Role::Datagram | Role::Ended => *peer == own,
+            _ => false,
+        });
+        let own = Some(own).filter(|_| role != Role::Routing);
+        for (field, address) in [(LOCAL, own), (PEER, peer)] {
+            if let Some(address) = address.filter(|it| is_of_node(*it)) {
+                moved.set_address(field, replace(address));
+            }
+        }
+        moved.forget_chosen_address();
+        Ok(moved.state)
+    }
+
+    fn set_address(&mut self, field: Range<usize>, address: IpAddr) {
+        let is_six = self.get(FAMILY) == AF_INET6;
+        let bytes = self.state.as_mut_slice().get_mut(field).unwrap_or_default();
+        let mut write = |new: &[u8]| bytes.iter_mut().zip(new).for_each(|(it, new)| *it = *new);
+        match address {
+            IpAddr::V4(address) if is_six => write(&address.to_ipv6_mapped().octets()),
+            IpAddr::V4(address) => write(&address.octets()),
+            IpAddr::V6(address) => write(&address.octets()),
+        }
+    }
+
+    /// Clears the address that a connect has chosen for a UDP socket, and will choose again.
+    fn forget_chosen_address(&mut self) {
+        if self.role() == Role::Datagram && self.get(LOCKS) & BINDADDR_LOCK == 0 {
+            self.state.as_mut_slice().get_mut(LOCAL).unwrap_or_default().fill(0);
+        }
+    }
+
+    /// Whether it and `other` have a port in common, on some address.
+    pub fn shares_port_with(&self, other: &Self) -> bool {
+        self.get(PROTOCOL) == other.get(PROTOCOL)
+            && (self.covers(other.local()) || other.covers(self.local()))
     }
 
     /// Whether its address and port take in what is sent to `name`.
@@ -242,7 +298,7 @@ impl Inet {
     }
 
     /// Prepares a socket for a restore without its peer. A TCP connection becomes one that the peer
-    /// has reset, which keeps its unread data.
+    /// has reset, which keeps its unread data. A UDP socket keeps sending to the same machine.
     pub fn isolate(&mut self) {
         if matches!(self.role(), Role::Connecting | Role::Connection) {
             self.set(STATE, TCP_CLOSE);
@@ -252,11 +308,7 @@ impl Inet {
         match self.role() {
             Role::Listener => self.unread = Bytes::default(),
             Role::Ended => self.set(LOCKS, self.get(LOCKS) & !(BINDADDR_LOCK | BINDPORT_LOCK)),
-            // A connect has chosen its address, and will do so again.
-            Role::Datagram if self.get(LOCKS) & BINDADDR_LOCK == 0 => {
-                self.state.as_mut_slice().get_mut(LOCAL).unwrap_or_default().fill(0);
-            }
-            _ => {}
+            _ => self.forget_chosen_address(),
         }
     }
 

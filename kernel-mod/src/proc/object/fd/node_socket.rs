@@ -22,6 +22,8 @@ use crate::proc::types::tree::ProcessTree;
 
 /// The first cluster version that can restore them.
 const FIRST_VERSION: u32 = 10;
+/// The first that replaces the addresses of the old home.
+const ADDRESSES_VERSION: u32 = netproto::release::VERSION;
 
 /// Whether [`blocker`] decides about the file.
 pub(crate) fn applies_to(tree: &ProcessTree, file: &FileRef) -> bool {
@@ -61,9 +63,13 @@ pub(crate) fn blocker(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
 
 fn link_blocker(tree: &ProcessTree, file: &FileRef) -> Result<Option<Fact>> {
     let own = state_of(file)?;
+    let is_bound = matches!(own.role(), Role::Datagram | Role::Unconnected | Role::Listener)
+        && own.is_bound_to_node();
     let is_outside = match own.role() {
         Role::Ended | Role::Routing => false,
-        Role::Datagram | Role::Unconnected | Role::Listener if own.is_bound_to_node() => {
+        _ if is_bound && !replaces_addresses(tree) => return Ok(Some(Fact::HomeSocketOlder)),
+        // The restore would take it for one of the home's.
+        _ if is_bound && !tree.init.as_ref().is_some_and(|it| it.has_address(own.local().ip())) => {
             return Ok(Some(Fact::HomeSocketAddress))
         }
         _ if tree.sockets.resets_connections => false,
@@ -74,6 +80,15 @@ fn link_blocker(tree: &ProcessTree, file: &FileRef) -> Result<Option<Fact>> {
         Role::Connecting | Role::Connection => peer_of(tree, file, &own)? == Peer::Outside,
     };
     Ok(is_outside.then_some(Fact::HomeSocketOutside))
+}
+
+fn replaces_addresses(tree: &ProcessTree) -> bool {
+    tree.reader_version >= ADDRESSES_VERSION
+}
+
+/// Whether the socket's peer is on this node, at an address that the restore can provide.
+fn stays_on_node(tree: &ProcessTree, own: &Inet) -> bool {
+    own.is_on_loopback() || replaces_addresses(tree) && own.has_near_peer()
 }
 
 /// The socket without its options and queues.
@@ -89,7 +104,7 @@ fn inet(Socket { state, options, unread, unsent }: Socket<Vec<u8>>) -> Inet {
 /// Whether a socket of the tree with this role gets what `sender` sends.
 fn has_receiver(tree: &ProcessTree, role: Role, sender: &Inet) -> bool {
     let receives = |it: Inet| it.role() == role && sender.peer().is_some_and(|to| it.covers(to));
-    sender.is_on_loopback() && all(tree).any(|file| state_of(file).is_ok_and(receives))
+    stays_on_node(tree, sender) && all(tree).any(|file| state_of(file).is_ok_and(receives))
 }
 
 fn sends_outside(tree: &ProcessTree, own: &Inet) -> bool {
@@ -114,7 +129,7 @@ enum Peer {
 
 /// `beside` is any socket of the same network.
 fn peer_of(tree: &ProcessTree, beside: &FileRef, own: &Inet) -> Result<Peer> {
-    if !own.is_on_loopback() || own.peer() == Some(own.local()) {
+    if !own.is_on_loopback() && !replaces_addresses(tree) || own.peer() == Some(own.local()) {
         return Ok(Peer::Outside);
     }
     let listens = || has_receiver(tree, Role::Listener, own);
@@ -125,7 +140,7 @@ fn peer_of(tree: &ProcessTree, beside: &FileRef, own: &Inet) -> Result<Peer> {
         Holder::Unaccepted if listens() => Peer::Unaccepted,
         Holder::HalfOpen if listens() => Peer::Expected,
         Holder::Closed => Peer::Closed,
-        Holder::Nobody if own.has_fin() => Peer::Gone,
+        Holder::Nobody if own.has_fin() && stays_on_node(tree, own) => Peer::Gone,
         _ => Peer::Outside,
     })
 }
@@ -133,7 +148,7 @@ fn peer_of(tree: &ProcessTree, beside: &FileRef, own: &Inet) -> Result<Peer> {
 /// The client of a connection that the listener has yet to accept.
 fn client_of(tree: &ProcessTree, listener: &FileRef, it: &Pending) -> Result<Peer> {
     match it.socket.role() {
-        Role::Ended if it.socket.is_on_loopback() => Ok(Peer::Gone),
+        Role::Ended if stays_on_node(tree, &it.socket) => Ok(Peer::Gone),
         _ => peer_of(tree, listener, &it.socket),
     }
 }

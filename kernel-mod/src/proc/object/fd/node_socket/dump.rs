@@ -123,6 +123,8 @@ impl<'a> Survey<'a> {
             let peer = match own.role() {
                 Role::Connecting | Role::Connection => peer_of(self.tree, file, &own)?,
                 Role::Datagram if sends_outside(self.tree, &own) => Peer::Outside,
+                // Its own address shows the restore that the peer is the job's.
+                Role::Datagram if !own.is_on_loopback() => return self.push_single(file, own),
                 _ => return self.add_single(file, own),
             };
             if peer != Peer::Outside {
@@ -141,10 +143,14 @@ impl<'a> Survey<'a> {
     }
 
     fn add_single(&mut self, file: &FileRef, mut socket: Inet) -> Result {
+        socket.isolate();
+        self.push_single(file, socket)
+    }
+
+    fn push_single(&mut self, file: &FileRef, socket: Inet) -> Result {
         let singles = &mut self.dumped.set.singles;
         singles.try_reserve(1)?;
         self.dumped.places.insert(file.identity(), Place::Single(singles.len() as u32))?;
-        socket.isolate();
         singles.push(socket);
         Ok(())
     }

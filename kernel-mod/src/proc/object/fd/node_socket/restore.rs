@@ -1,6 +1,7 @@
 //! Recreates all sockets of a job. The caller has the credentials of the first process with one.
 
 use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ckpt::object::fd::{
     inet::{Inet, Role},
@@ -13,6 +14,7 @@ use kapi::{
         address::Socket,
         node_socket::{self, Unfinished, Use, PORT_SET_LEN},
     },
+    task::Task,
     Errno, Result,
 };
 use sched_migrate::table::Table;
@@ -26,6 +28,7 @@ type Made<'a> = Vec<(Place, Unfinished, &'a Inet)>;
 #[inline(never)]
 pub(crate) fn create(set: &Set, is_trusted: bool) -> Result<Created> {
     end_time_wait(set, is_trusted)?;
+    let own = Task::current()?;
     let mut made = Made::new();
     made.try_reserve_exact(set.singles.len() + 2 * set.connections.len())?;
     let connections = |is_queued| {
@@ -33,12 +36,12 @@ pub(crate) fn create(set: &Set, is_trusted: bool) -> Result<Created> {
         all.filter(move |(_, it)| (it.server.holder == Holder::Listener) == is_queued)
     };
     // Each of these needs a temporary listener on a port that may be that of a real one.
-    connections(false).try_for_each(|(index, it)| connect(index, it, &mut made))?;
+    connections(false).try_for_each(|(index, it)| connect(&own, index, it, &mut made))?;
     for (index, saved) in (0..).zip(&set.singles) {
-        let socket = Unfinished::create(parts(saved)).inspect_err(|it| report(saved, *it))?;
+        let socket = single(&own, saved, &mut made).inspect_err(|it| report(saved, *it))?;
         made.push((Place::Single(index), socket, saved));
     }
-    connections(true).try_for_each(|(index, it)| connect(index, it, &mut made))?;
+    connections(true).try_for_each(|(index, it)| connect(&own, index, it, &mut made))?;
     let mut created = Created::new();
     for (place, socket, saved) in made {
         created.insert(place, socket.finish(&saved.state)?)?;
@@ -59,10 +62,38 @@ fn end_time_wait(set: &Set, is_trusted: bool) -> Result {
     node_socket::end_time_wait(ports.first_chunk().ok_or(Errno::EIO)?, is_trusted)
 }
 
+/// The address that stands for one of the old home: the same if this node has it too, or else this
+/// node's in the same subnet. The last resort is the loopback, which exposes the job to nobody new.
+fn replacement(own: &Task, old: IpAddr) -> IpAddr {
+    let loopback = || match old {
+        // The job may have the same port on 127.0.0.1, or on another address of the old home.
+        IpAddr::V4(it) => Ipv4Addr::from_bits(0x7f80_0000 | it.to_bits() & 0x7f_ffff).into(),
+        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+    };
+    match own.has_address(old) {
+        true => old,
+        false => own.address_in_subnet_of(old).unwrap_or_else(loopback),
+    }
+}
+
+/// Sockets keep a common port when the options that have let them share it are cleared.
 #[inline(never)]
-fn connect<'a>(index: u32, saved: &'a Connection, made: &mut Made<'a>) -> Result {
+fn single(own: &Task, saved: &Inet, made: &mut Made<'_>) -> Result<Unfinished> {
+    let state = saved.state_on_node(|it| replacement(own, it))?;
+    match Unfinished::create(parts(saved, &state), false) {
+        Err(Errno::EADDRINUSE) if made.iter().any(|it| it.2.shares_port_with(saved)) => {}
+        result => return result,
+    }
+    let singles = made.iter_mut().filter(|it| matches!(it.0, Place::Single(_)));
+    singles.filter(|it| it.2.shares_port_with(saved)).for_each(|it| it.1.share_port());
+    Unfinished::create(parts(saved, &state), true)
+}
+
+#[inline(never)]
+fn connect<'a>(own: &Task, index: u32, saved: &'a Connection, made: &mut Made<'a>) -> Result {
     let Connection { client, server } = saved;
-    let sockets = Unfinished::connect(end(client), end(server))
+    let state = |end: &End| end.socket.state_on_node(|it| replacement(own, it));
+    let sockets = Unfinished::connect(end(client, &state(client)?), end(server, &state(server)?))
         .inspect_err(|it| report(&client.socket, *it))?;
     let ends = [(Place::Client(index), client), (Place::Server(index), server)];
     for ((place, end), socket) in ends.into_iter().zip(sockets) {
@@ -73,16 +104,16 @@ fn connect<'a>(index: u32, saved: &'a Connection, made: &mut Made<'a>) -> Result
     Ok(())
 }
 
-fn end(End { socket, holder }: &End) -> (Socket<&[u8]>, Use) {
+fn end<'a>(End { socket, holder }: &'a End, state: &'a [u8]) -> (Socket<&'a [u8]>, Use) {
     let used = match holder {
         Holder::Process => Use::Open,
         Holder::Nobody => Use::Closed,
         Holder::Listener => Use::Unaccepted,
     };
-    (parts(socket), used)
+    (parts(socket, state), used)
 }
 
-fn parts(Inet { state, options, unread, unsent, .. }: &Inet) -> Socket<&[u8]> {
+fn parts<'a>(Inet { options, unread, unsent, .. }: &'a Inet, state: &'a [u8]) -> Socket<&'a [u8]> {
     Socket { state, options, unread, unsent }
 }
 
