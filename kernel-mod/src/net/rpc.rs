@@ -89,6 +89,15 @@ impl<R, C> Rpc<R, C> {
         charged(self.peer, || self.reply.wait(mode, timeout))
     }
 
+    /// Like [`Self::wait`], for a request that waits for no disk and no other process. However long
+    /// a busy peer takes for it, the caller would have been spared all of that at home.
+    pub(crate) fn wait_prompt(&self, mode: Mode, timeout: Option<Duration>) -> Result<Result<R>> {
+        let began_ns = clock::now_ns();
+        let result = self.reply.wait(mode, timeout);
+        load::charge_home_wait(clock::now_ns().saturating_sub(began_ns));
+        result
+    }
+
     /// Waits for the reply. Returns `None` if the caller is killed and [`CANCEL_GRACE`] passes.
     pub(crate) fn wait_with_grace(&self) -> Option<Result<R>> {
         let grace = |_| self.wait(Mode::Idle, Some(CANCEL_GRACE * timescale()));

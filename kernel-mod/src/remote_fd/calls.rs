@@ -139,7 +139,9 @@ impl Calls {
             }
         } else {
             let timeout = (mode == WaitPolicy::Timed).then(|| TIMEOUT * net::timescale());
-            match rpc.wait(Mode::Killable, timeout) {
+            let is_prompt = request.op == Op::SOCKET && request.flags.has(Flags::NOWAIT);
+            let wait = if is_prompt { FileRpc::wait_prompt } else { FileRpc::wait };
+            match wait(&rpc, Mode::Killable, timeout) {
                 Err(Errno::ETIMEDOUT) => return self.abandon(&rpc, Errno::ETIMEDOUT),
                 waited => waited.ok(),
             }

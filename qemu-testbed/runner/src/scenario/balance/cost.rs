@@ -7,6 +7,7 @@ use crate::support::away::forced_returns;
 use crate::support::balancer::forget_failures;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::resting::Resting;
+use crate::support::scripts;
 
 /// Workers that compute leave with their socket, epoll instance or lock. Those that keep using one
 /// stay, and one that begins to do so returns.
@@ -17,7 +18,8 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     let job = Resting::start(cluster, "python3 -S /var/tmp/workers.py")?;
     let state = format!("clusterctl balance; clusterctl events | tail -20; cat {}/out", job.folder);
     check(cluster, &job).with_context(|| cluster.sh(1, &state).unwrap_or_default())?;
-    job.finish().map(drop)
+    job.finish()?;
+    scripts::play(cluster, "balance/buffers.py")
 }
 
 fn check(cluster: &Cluster, job: &Resting<'_>) -> Result<()> {
