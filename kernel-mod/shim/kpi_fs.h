@@ -373,6 +373,17 @@ s64 kpi_sysview_unread(struct kpi_file *file, u64 *index, u8 *out, size_t len);
 int kpi_sysview_resume(struct kpi_file *file, u64 pos, u64 index, const u8 *unread, size_t len);
 struct kpi_file *kpi_sysview_open_own(const u8 *path_z, u32 flags, u32 mode, int *err);
 
+/* A file of /proc or /sys that a job has had open on an earlier home. */
+struct kpi_absent {
+	const u8 *path;
+	size_t len;
+	u32 flags, mode;
+};
+
+/* `err` is also an input: the result of each read and write. */
+struct kpi_file *kpi_absent_open(const struct kpi_absent *origin, int *err);
+const struct kpi_absent *kpi_absent_origin(struct kpi_file *file); /* NULL for other files */
+
 bool kapi_sysview_is_seen(void); /* does not sleep */
 int kapi_sysview_route(const u8 *path, size_t len, u32 access, struct kpi_sysview_route *out);
 s64 kapi_sysview_rewrite(u32 pid, u8 *text, size_t len, size_t room);

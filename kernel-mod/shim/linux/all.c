@@ -65,6 +65,7 @@
 #include "fs/server_trigger.c"
 #include "fs/server_version.c"
 #include "fs/server_worker.c"
+#include "fs/sysview_absent.c"
 #include "fs/sysview_file.c"
 #include "fs/sysview_inode.c"
 #include "fs/sysview_move.c"

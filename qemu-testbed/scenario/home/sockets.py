@@ -169,8 +169,9 @@ except ConnectionResetError:
 
 
 def refusals() -> None:
+    # Option 15 is IP_FREEBIND.
     cases = {
-        "s = create_server((gethostbyname('node1'), 0))": "an address of the present home",
+        "s = socket(); s.setsockopt(SOL_IP, 15, 1); s.bind(('192.0.2.1', 0))": "its home lacks",
         "s = socket(); s.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'lo')": "bound to a device",
     }
     for setup, reason in cases.items():
@@ -186,6 +187,43 @@ def refusals() -> None:
     refused(f"job move {other} --to node2", "port tcp 0.0.0.0:7391 is in use on node2")
     finish(job)
     finish(other)
+
+
+def one_home() -> None:
+    """A job keeps what only its first home has: an interface, with its address and its files."""
+    sh("ip link add only1 type veth peer name only2 && ip address add 10.78.0.1/24 dev only1")
+    CLEANUP.callback(sh, "ip link delete only1")
+    sh("ip link set only1 up")
+    program = PRELUDE + """
+import errno, os
+def read(fd):
+    try:
+        return os.pread(fd, 1, 0) != b''
+    except OSError as error:
+        return errno.errorcode[error.errno]
+listener = create_server(('10.78.0.1', 0))
+client, server = create_connection(listener.getsockname()), listener.accept()[0]
+if not (child := os.fork()):
+    os._exit(0)
+paths = [os.path.realpath('/sys/class/net/only1/mtu'), '/proc/sys/net/ipv4/conf/only1/forwarding',
+         '/proc/sys/kernel/yama/ptrace_scope', '/proc/net/dev', '/proc/net/dev',
+         '/proc/sysvipc/shm', f'/proc/{child}/stat']
+files = [os.open(path, os.O_RDONLY) for path in paths]
+os.wait()
+print('ready')
+for step, first in ('away', 'ENODEV'), ('back', True):
+    signal.sigwait([signal.SIGUSR1])
+    found = list(map(read, files))
+    assert found == [first, first, True, True, True, True, 'ESRCH'], found
+    assert listener.getsockname()[0] == '127.206.0.1'
+    assert client.send(b'x') and server.recv(9) == b'x'
+    print(step)
+"""
+    job = start(IN_TMP, program)
+    for node, step in ("node2", "away"), ("node1", "back"):
+        user(f"clusterctl job move {job} --to {node}")
+        user(f"clusterctl job kill -s USR1 {job}")
+        log_until(job, step)
 
 
 def netlink() -> None:

@@ -89,27 +89,6 @@ const ONLY_AT_HOME: &[&[u8]] = &[
     b"/sys/kernel/tracing",
 ];
 
-/// What monitors keep open, and no machine or kernel configuration lacks.
-const COMMON: &[&[u8]] = &[
-    b"/proc",
-    b"/proc/cpuinfo",
-    b"/proc/diskstats",
-    b"/proc/interrupts",
-    b"/proc/loadavg",
-    b"/proc/meminfo",
-    b"/proc/partitions",
-    b"/proc/softirqs",
-    b"/proc/stat",
-    b"/proc/sys/fs/file-nr",
-    b"/proc/sys/kernel/hostname",
-    b"/proc/uptime",
-    b"/proc/vmstat",
-    b"/proc/zoneinfo",
-    b"/sys/devices/system/cpu/online",
-    b"/sys/devices/system/cpu/possible",
-    b"/sys/devices/system/cpu/present",
-];
-
 /// Decides which file an absolute path stands for.
 pub fn source<'a>(path: &'a [u8], access: Access, reader: &dyn Reader) -> Source<'a> {
     let source = match process_entry(path) {
@@ -143,19 +122,24 @@ fn machine(path: &[u8], access: Access, reader: &dyn Reader) -> Source<'static> 
 
 /// A job's limits apply to each node, and runtimes size their heaps and thread pools by them.
 fn is_job_cgroup(path: &[u8]) -> bool {
-    job_cgroup_file(path).is_some()
+    job_cgroup_file(path).is_some_and(|(_, name)| !name.is_empty() && !name.contains(&b'/'))
 }
 
 /// Where the cgroup hierarchy is mounted.
 pub const CGROUPS: &[u8] = b"/sys/fs/cgroup";
 
-/// The number of the job in whose cgroup a file is, and the file's name. That cgroup has another
+/// The number of the job to whose cgroup a path leads, and the rest of it. That cgroup has another
 /// name on each home of the job.
 pub fn job_cgroup_file(path: &[u8]) -> Option<(u32, &[u8])> {
-    let mut names = path.rsplit(|byte| *byte == b'/');
-    let (file, instance) = (names.next()?, names.next()?.strip_prefix(b"holon-job-")?);
-    let job = number(instance.split(|byte| *byte == b'.').next()?)?;
-    is_within(path, CGROUPS).then_some((job, file))
+    let mut rest = path.strip_prefix(CGROUPS)?.strip_prefix(b"/")?;
+    while !rest.is_empty() {
+        let name;
+        (name, rest) = split_name(rest);
+        if let Some(instance) = name.strip_prefix(b"holon-job-") {
+            return Some((number(instance.split(|byte| *byte == b'.').next()?)?, rest));
+        }
+    }
+    None
 }
 
 /// An entry of a process on this node.
@@ -223,13 +207,19 @@ pub fn can_reopen(path: &[u8], writes: bool) -> bool {
     }
 }
 
-/// Whether the next home of `job` has this path too, whatever its hardware and its other jobs are.
-pub fn is_on_every_home(path: &[u8], job: u32) -> bool {
+/// Whether a job's next home may open its own file in place of one that is open under this path.
+/// It may not if a write would then change the settings of another machine.
+pub fn can_carry(path: &[u8], writes: bool) -> bool {
     match process_entry(path) {
         // A restore opens files before it has installed the descriptors.
-        Some((_, entry)) => !entry.starts_with(b"fdinfo/"),
-        None => COMMON.contains(&path) || job_cgroup_file(path).is_some_and(|it| it.0 == job),
+        Some((_, entry)) => can_reopen(path, writes) && !entry.starts_with(b"fdinfo/"),
+        None => !writes && is_kernel_path(path),
     }
+}
+
+/// Whether the file depends on a machine's hardware, kernel and services, so another may lack it.
+pub fn describes_machine(path: &[u8]) -> bool {
+    process_entry(path).is_none_or(|(_, entry)| is_within(entry, b"net"))
 }
 
 /// Whether an absolute path is in `/proc` or `/sys`.

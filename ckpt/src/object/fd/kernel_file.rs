@@ -10,6 +10,10 @@ use crate::object::fs::{encode_path, path};
 /// The most unread text that a file takes along.
 pub const UNREAD_LEN_MAX: usize = 16 << 10;
 
+/// In [`KernelFile::mode`]: the job's home lacks the file. Without a type in the mode, every home
+/// does, which also keeps an older release from opening another file with the same path.
+pub const ABSENT: u32 = 1 << 31;
+
 /// An open file of `/proc` or `/sys`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct KernelFile {
@@ -17,7 +21,7 @@ pub struct KernelFile {
     pub path: Bytes,
     /// `O_*`.
     pub flags: u32,
-    /// The file's type and permissions.
+    /// The file's type and permissions, and [`ABSENT`].
     pub mode: u32,
     /// The file position.
     pub position: u64,

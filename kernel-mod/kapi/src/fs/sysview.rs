@@ -133,6 +133,30 @@ pub fn open_own(path: &[u8], flags: u32, mode: u32) -> Result<FileRef> {
     file.ok_or_else(|| Errno::from_code(err.into()))
 }
 
+/// Creates a file that stands for one which this node lacks. Reads and writes fail with `errno`.
+pub fn open_absent(path: &[u8], flags: u32, mode: u32, errno: Errno) -> Result<FileRef> {
+    let origin = raw::kpi_absent { path: path.as_ptr(), len: path.len(), flags, mode };
+    let mut err = errno.code();
+    // SAFETY: a path of that length, and a writable integer; the result is a reference.
+    let file = unsafe { FileRef::from_raw(raw::kpi_absent_open(&raw const origin, &raw mut err)) };
+    file.ok_or_else(|| Errno::from_code(err.into()))
+}
+
+/// Whether the file comes from [`open_absent`].
+pub fn is_absent(file: &FileRef) -> bool {
+    // SAFETY: a live file.
+    !unsafe { raw::kpi_absent_origin(file.as_raw()) }.is_null()
+}
+
+/// The path, flags and mode that were given to [`open_absent`].
+pub fn absent_origin(file: &FileRef) -> Result<(Vec<u8>, u32, u32)> {
+    // SAFETY: a live file. The result is null, or is constant and lives as long as the file.
+    let origin = unsafe { raw::kpi_absent_origin(file.as_raw()).as_ref() }.ok_or(Errno::EINVAL)?;
+    // SAFETY: likewise for its path, which has that length.
+    let path = unsafe { slice::from_raw_parts(origin.path, origin.len) };
+    Ok((copied_vec(path)?, origin.flags, origin.mode))
+}
+
 #[no_mangle]
 extern "C" fn kapi_sysview_is_seen() -> bool {
     policy().is_some_and(Policy::is_seen)

@@ -72,8 +72,15 @@ struct ObjectKind {
     describe: fn(Holder<'_>, &FileRef) -> Result<FileKind, Refusal>,
 }
 
-static OBJECTS: [&ObjectKind; 6] =
-    [&epoll::KIND, &eventfd::KIND, &io_uring::KIND, &pidfd::KIND, &signalfd::KIND, &timerfd::KIND];
+static OBJECTS: [&ObjectKind; 7] = [
+    &kernel_file::ABSENT_KIND,
+    &epoll::KIND,
+    &eventfd::KIND,
+    &io_uring::KIND,
+    &pidfd::KIND,
+    &signalfd::KIND,
+    &timerfd::KIND,
+];
 
 fn kind_of(file: &FileRef, info: &FileInfo) -> Option<&'static ObjectKind> {
     // An `O_PATH` descriptor from `/proc/PID/fd` has the object's name, but none of its state.

@@ -38,7 +38,7 @@ pub(crate) const ALL: &[Scenario] = &[
         scripts::play(cluster, "home/sockets.py move checkpoint rollback address")
     }),
     long("home-sockets-refused", |cluster| {
-        scripts::play(cluster, "home/sockets.py outside refusals netlink rights")
+        scripts::play(cluster, "home/sockets.py outside refusals one_home netlink rights")
     }),
     long("home-upgrade", upgrade::each_node).prepared_by(build_other_release),
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),

@@ -117,24 +117,24 @@ fn only_substituted_relatives_are_replaced() {
 }
 
 #[test]
-fn a_new_home_has_the_files_of_processes_and_of_the_jobs_cgroup() {
-    let limit = b"/sys/fs/cgroup/user.slice/user-1000.slice/holon-job-7.0.scope/cpu.max";
-    assert_eq!(job_cgroup_file(limit), Some((7, &b"cpu.max"[..])));
-    assert!(is_on_every_home(limit, 7));
-    assert!(!is_on_every_home(limit, 5), "a monitor would get the figures of its own job");
-    for path in ["/proc", "/proc/meminfo", "/proc/7/task/8/stat", "/sys/devices/system/cpu/online"]
-    {
-        assert!(is_on_every_home(path.as_bytes(), 7), "{path}");
+fn the_cgroup_of_a_job_is_recognized() {
+    let scope = "/sys/fs/cgroup/user.slice/holon-jobs-1000.scope/holon-job-7.0";
+    for (tail, rest) in [("", ""), ("/cpu.max", "cpu.max"), ("/a/cpu.max", "a/cpu.max")] {
+        let path = [scope, tail].concat();
+        assert_eq!(job_cgroup_file(path.as_bytes()), Some((7, rest.as_bytes())));
     }
-    for path in [
-        "/proc/7/fdinfo/3",
-        "/proc/irq/9/smp_affinity",
-        "/proc/pressure/cpu",
-        "/sys/class/hwmon/hwmon0/temp1_input",
-        "/sys/devices/system/cpu/cpu63/online",
-        "/sys/fs/cgroup/system.slice/cron.service/cpu.max",
-        "/home/holon-job-7.0.scope/cpu.max",
-    ] {
-        assert!(!is_on_every_home(path.as_bytes(), 7), "{path}");
+    assert_eq!(job_cgroup_file(b"/home/holon-job-7.0.scope/cpu.max"), None);
+    assert_eq!(job_cgroup_file(b"/sys/fs/cgroup/system.slice/cron.service/cpu.max"), None);
+}
+
+#[test]
+fn a_new_home_opens_any_file_of_the_machine_for_reading() {
+    for path in ["/proc", "/proc/keys", "/proc/sys/kernel/yama/ptrace_scope", "/sys/class/hwmon"] {
+        let path = path.as_bytes();
+        assert!(can_carry(path, false) && !can_carry(path, true) && describes_machine(path));
+    }
+    assert!(can_carry(b"/proc/7/task/8/comm", true) && !describes_machine(b"/proc/7/task/8/comm"));
+    for path in ["/proc/7/fdinfo/3", "/proc/7/mem", "/home/user"] {
+        assert!(!can_carry(path.as_bytes(), false), "{path}");
     }
 }

@@ -277,7 +277,7 @@ impl<'a> Frozen<'a> {
             return Ok(Some(fifo));
         }
         if kernel_file::is_carried(self.tree, file) {
-            return kernel_file::describe(file, &file.info()).map(Some);
+            return kernel_file::describe_carried(self.tree, file).map(Some);
         }
         if let Some(end) = pty::describe(self.tree, file)? {
             return Ok(Some(end));

@@ -1,11 +1,14 @@
 //! Open files of `/proc` and `/sys`. The target opens them again during the freeze, when the
 //! processes and threads that they may describe exist there.
+//!
+//! If a job's new home lacks such a file, the descriptor behaves like that of a device which has
+//! been removed. It remembers its path, for a later home that has the file.
 
 use alloc::vec::Vec;
 
 use ckpt::{
     object::fd::{
-        kernel_file::{KernelFile, UNREAD_LEN_MAX},
+        kernel_file::{KernelFile, ABSENT, UNREAD_LEN_MAX},
         FileKind,
     },
     Bytes,
@@ -15,16 +18,31 @@ use kapi::{
     fs::{client, sysview},
     Errno, Result,
 };
-use sched_migrate::guard::paths;
+use sched_migrate::{eligible::Fact, guard::paths};
 
-use super::{handle, own_memory, path, Holder, O_PATH};
+use super::{handle, own_memory, path, Holder, ObjectKind, O_PATH};
 use crate::{
     job,
     proc::types::tree::{Member, ProcessTree},
 };
 
-/// The last cluster version that would look for a file of the job's cgroup under its old path.
-const VERSION_WITHOUT_CGROUP: u32 = 9;
+/// The first cluster version that restores a job although its new home lacks one of the files.
+const ABSENT_VERSION: u32 = 11;
+
+const S_IFMT: u32 = 0o170_000;
+const S_IFREG: u32 = 0o100_000;
+const S_IFDIR: u32 = 0o40_000;
+
+/// The descriptors of files that the job's home lacks.
+pub(super) static ABSENT_KIND: ObjectKind = ObjectKind {
+    matches: |file, _| sysview::is_absent(file),
+    shared: Fact::NodeLocalFile,
+    describe: |_, file| {
+        let ((path, flags, mode), position) = (sysview::absent_origin(file)?, file.info().pos);
+        let (path, mode) = (Bytes::from(path), mode | ABSENT);
+        Ok(FileKind::KernelFile(KernelFile { path, flags, mode, position, unread: None }))
+    },
+};
 
 /// Whether it belongs to the system view.
 pub(crate) fn is_in_view(info: &FileInfo) -> bool {
@@ -44,28 +62,78 @@ pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
 }
 
 fn path_to_reopen(file: &FileRef, info: &FileInfo) -> Option<Vec<u8>> {
-    let exists = path::is_node_local(info)
-        && info.unlinked == 0
-        && matches!(info.kind, file_ref::KIND_REGULAR | file_ref::KIND_DIR)
-        && !sysview::is_gone(file);
-    let writes = info.flags & path::O_ACCMODE != 0;
-    let can_reopen =
-        |path: &Vec<u8>| paths::can_reopen(path, writes) || own_memory::owner(path).is_some();
-    exists.then(|| file.path().ok())?.filter(can_reopen)
+    let exists = || info.unlinked == 0 && !sysview::is_gone(file);
+    let can_reopen = |path: &Vec<u8>| {
+        exists() && (paths::can_reopen(path, writes(info)) || own_memory::owner(path).is_some())
+    };
+    path_of(file, info).filter(|path| can_reopen(path) || has_ended(file, info, path))
+}
+
+/// The kernel also marks a file of `/proc/net` as deleted, whenever its name is looked up again.
+fn path_of(file: &FileRef, info: &FileInfo) -> Option<Vec<u8>> {
+    let has_path = path::is_node_local(info) && matches!(info.mode & S_IFMT, S_IFREG | S_IFDIR);
+    let mut path = has_path.then(|| file.path().ok())??;
+    if let Some(len) = path.strip_suffix(b" (deleted)").map(<[u8]>::len) {
+        path.truncate(len);
+    }
+    Some(path)
+}
+
+/// Whether it is an entry of a process that has been reaped on this node, so that every access
+/// fails. The directory of such a process still serves as its pidfd.
+fn has_ended(file: &FileRef, info: &FileInfo, path: &[u8]) -> bool {
+    info.mode & S_IFMT == S_IFREG
+        && info.flags & O_PATH == 0
+        && !paths::describes_machine(path)
+        && own_memory::owner(path).is_none()
+        && sysview::is_gone(file)
+        && sysview::real_file(file).is_some_and(|it| client::open_of(&it).is_none())
+}
+
+fn writes(info: &FileInfo) -> bool {
+    info.flags & path::O_ACCMODE != 0
 }
 
 /// Whether the job's next home opens its own file in place of this one. A displaced job has no
 /// `/proc`.
 #[inline(never)]
 pub(crate) fn is_carried(tree: &ProcessTree, file: &FileRef) -> bool {
-    let is_known = |path: Vec<u8>| {
-        let is_found = || {
-            tree.reader_version > VERSION_WITHOUT_CGROUP && file.info().kind != file_ref::KIND_DIR
-        };
-        tree.all.first().is_some_and(|it| paths::is_on_every_home(&path, it.process.job.0))
+    let info = file.info();
+    let is_wanted = |path: Vec<u8>| {
+        let is_gone = info.unlinked != 0 || sysview::is_gone(file);
+        let is_allowed =
+            paths::can_carry(&path, writes(&info)) || own_memory::owner(&path).is_some();
+        if tree.reader_version >= ABSENT_VERSION {
+            return has_ended(file, &info, &path)
+                || is_allowed && (!is_gone || paths::describes_machine(&path));
+        }
+        let is_found = || info.kind != file_ref::KIND_DIR && !is_of_other_job(tree, &path);
+        is_allowed
+            && !is_gone
+            && paths::can_reopen(&path, writes(&info))
             && (paths::job_cgroup_file(&path).is_none() || is_found())
     };
-    tree.copies_state && path_to_reopen(file, &file.info()).is_some_and(is_known)
+    tree.copies_state && path_of(file, &info).is_some_and(is_wanted)
+}
+
+fn is_of_other_job(tree: &ProcessTree, path: &[u8]) -> bool {
+    let own = tree.all.first().map(|it| it.process.job.0);
+    paths::job_cgroup_file(path).is_some_and(|(job, _)| Some(job) != own)
+}
+
+/// Like [`describe`], if the file [`is_carried`].
+pub(super) fn describe_carried(tree: &ProcessTree, file: &FileRef) -> Result<FileKind> {
+    let info = file.info();
+    // The restore would show a monitor the figures of its own job.
+    match path_of(file, &info).filter(|path| is_of_other_job(tree, path)) {
+        Some(path) => Ok(ended(path, &info)),
+        None => describe(file, &info),
+    }
+}
+
+fn ended(path: Vec<u8>, info: &FileInfo) -> FileKind {
+    let (path, flags) = (Bytes::from(path), info.flags & path::FLAGS_KEPT);
+    FileKind::KernelFile(KernelFile { path, flags, mode: ABSENT, position: 0, unread: None })
 }
 
 /// Whether a process that stays behind would no longer share the file's position. A file of the
@@ -104,7 +172,11 @@ fn would_lend_rights(Holder { member, tree }: Holder<'_>, file: &FileRef) -> boo
 
 /// A file that is partly read must continue with the same text, or a line would be torn.
 pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<FileKind> {
-    let is_begun = info.kind == file_ref::KIND_REGULAR && info.pos != 0;
+    let path = path_of(file, info).ok_or(Errno::ESTALE)?;
+    if has_ended(file, info, &path) {
+        return Ok(ended(path, info));
+    }
+    let is_begun = info.mode & S_IFMT == S_IFREG && info.pos != 0;
     let of_home = sysview::real_file(file).filter(|it| is_begun && client::open_of(it).is_some());
     if let Some(Ok((FileKind::Handle(mut open), _))) = of_home.as_ref().map(handle::describe) {
         open.position = info.pos;
@@ -112,7 +184,7 @@ pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<FileKind> {
     }
     let unread = if is_begun { sysview::unread(file, UNREAD_LEN_MAX)? } else { None };
     Ok(FileKind::KernelFile(KernelFile {
-        path: Bytes::from(file.path()?),
+        path: Bytes::from(path),
         flags: info.flags & path::FLAGS_KEPT,
         mode: info.mode,
         position: info.pos,
@@ -122,11 +194,34 @@ pub(super) fn describe(file: &FileRef, info: &FileInfo) -> Result<FileKind> {
 
 /// Opens the file for the calling process, which is being restored.
 pub(crate) fn open(wanted: &KernelFile) -> Result<FileRef> {
+    let (path, writes) = (&wanted.path, wanted.flags & path::O_ACCMODE != 0);
+    let (is_new_home, is_of_machine) = (job::is_arriving(), paths::describes_machine(path));
+    let absent = || {
+        let errno = if is_of_machine { Errno::ENODEV } else { Errno::ESRCH };
+        sysview::open_absent(path, wanted.flags & path::FLAGS_KEPT, wanted.mode, errno)
+    };
+    if wanted.mode == ABSENT || wanted.mode & ABSENT != 0 && !is_new_home {
+        return absent();
+    }
     let own = job::lock()?.jobs.current().ok_or(Errno::ESRCH)?.1.pid.0;
-    let writes = wanted.flags & path::O_ACCMODE != 0;
-    if !paths::can_reopen(&wanted.path, writes) && own_memory::owner(&wanted.path) != Some(own) {
+    let is_allowed = paths::can_reopen(path, writes)
+        || is_new_home && paths::can_carry(path, writes)
+        || own_memory::owner(path) == Some(own);
+    if !is_allowed {
         return Err(Errno::EINVAL);
     }
+    match reopen(wanted, own) {
+        Err(errno @ (Errno::ENOMEM | Errno::EINTR | Errno::ERESTARTSYS)) => Err(errno),
+        Err(errno) if is_new_home && is_of_machine => {
+            log::info!("cannot open {} again for a job: {errno}", path.escape_ascii());
+            absent()
+        }
+        result => result,
+    }
+}
+
+#[inline(never)]
+fn reopen(wanted: &KernelFile, own: u32) -> Result<FileRef> {
     let open = match paths::is_own_entry(&wanted.path, own) {
         true => sysview::open_own,
         false => FileRef::open_no_symlinks,
@@ -135,7 +230,7 @@ pub(crate) fn open(wanted: &KernelFile) -> Result<FileRef> {
     let in_cgroup = paths::job_cgroup_file(&wanted.path).filter(|_| job::is_arriving());
     let in_cgroup = in_cgroup.map(|(_, name)| in_own_cgroup(name)).transpose()?;
     let name = in_cgroup.as_deref().unwrap_or(&wanted.path);
-    let file = open(name, wanted.flags & path::FLAGS_KEPT, wanted.mode)?;
+    let file = open(name, wanted.flags & path::FLAGS_KEPT, wanted.mode & !ABSENT)?;
     if !path::is_node_local(&file.info()) {
         return Err(Errno::ESTALE);
     }

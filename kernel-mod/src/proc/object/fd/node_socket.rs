@@ -23,7 +23,7 @@ use crate::proc::types::tree::ProcessTree;
 /// The first cluster version that can restore them.
 const FIRST_VERSION: u32 = 10;
 /// The first that replaces the addresses of the old home.
-const ADDRESSES_VERSION: u32 = netproto::release::VERSION;
+const ADDRESSES_VERSION: u32 = 11;
 
 /// Whether [`blocker`] decides about the file.
 pub(crate) fn applies_to(tree: &ProcessTree, file: &FileRef) -> bool {

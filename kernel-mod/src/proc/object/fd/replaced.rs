@@ -31,10 +31,8 @@ pub(crate) fn is_copied(tree: &ProcessTree, file: &FileRef) -> bool {
         && !path::is_on_nfs(&info);
     let is_deleted = info.kind == KIND_REGULAR && info.unlinked != 0 && is_on_disk;
     // A file that has another name can still change.
-    let is_final = || {
-        (info.nlink == 0 || file.path().is_ok_and(|it| is_packaged(&it)))
-            && file.writers() == 0
-    };
+    let is_final =
+        || (info.nlink == 0 || file.path().is_ok_and(|it| is_packaged(&it))) && file.writers() == 0;
     tree.is_relocation && is_deleted && is_final() && may_be_copied(file.describe().uid, info.mode)
 }
 
