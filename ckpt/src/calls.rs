@@ -3,7 +3,7 @@
 
 mod program;
 
-pub use program::{Placed, Program, Start, END, LOAD_VECTORS, TOUCH};
+pub use program::{Placed, Program, Start, END, LOAD_VECTORS, MAY_FAIL, TOUCH};
 
 use self::program::Word::Is;
 pub(crate) use self::program::{wide, Word};
@@ -33,7 +33,7 @@ const SETITIMER: u64 = 38;
 const SETPGID: u64 = 109;
 const SETRESUID: u64 = 117;
 const MLOCKALL: u64 = 151;
-const PRCTL: u64 = 157;
+pub(crate) const PRCTL: u64 = 157;
 const ARCH_PRCTL: u64 = 158;
 const SCHED_SETAFFINITY: u64 = 203;
 const TIMER_CREATE: u64 = 222;

@@ -98,8 +98,8 @@ impl Rights {
     }
 
     fn freeze_image(&self, frozen: &mut FreezeImage) -> Result {
-        // A process can send itself any signal. Timers, regions and policies are set by system
-        // calls.
+        // A process can send itself any signal. Timers, regions, policies and the tracer are set by
+        // system calls.
         let FreezeImage {
             freeze: _,
             pagemap: _,
@@ -108,6 +108,7 @@ impl Rights {
             timers: _,
             regions: _,
             memory_policies: _,
+            ptracer: _,
             threads,
             files,
             change,

@@ -14,6 +14,7 @@ use crate::object::hot_pages::HotPages;
 use crate::object::locks::Locks;
 use crate::object::memory_policy::MemoryPolicies;
 use crate::object::pagemap::Pagemap;
+use crate::object::ptracer::Ptracer;
 use crate::object::regions::Regions;
 use crate::object::signal::Signals;
 use crate::object::thread::Threads;
@@ -108,6 +109,8 @@ pub struct FreezeImage {
     pub locks: Locks,
     /// The pages to fetch before the process resumes.
     pub hot_pages: HotPages,
+    /// Who may trace the process.
+    pub ptracer: Ptracer,
 }
 
 impl FreezeImage {
@@ -133,6 +136,9 @@ impl FreezeImage {
         if !self.hot_pages.0.is_empty() {
             part.put(&self.hot_pages)?;
         }
+        if self.ptracer != Ptracer::default() {
+            part.put(&self.ptracer)?;
+        }
         part.finish()
     }
 
@@ -154,9 +160,11 @@ impl FreezeImage {
             memory_policies: part.take()?.unwrap_or_default(),
             locks: part.take()?.unwrap_or_default(),
             hot_pages: HotPages::default(),
+            ptracer: Ptracer::default(),
         };
         audit::take(&mut part, this.threads.0.iter_mut().map(|it| &mut it.attributes))?;
         this.hot_pages = part.take()?.unwrap_or_default();
+        this.ptracer = part.take()?.unwrap_or_default();
         part.finish()?;
         Ok(this)
     }

@@ -153,6 +153,7 @@ struct kpi_attributes {
 };
 void kpi_attributes_get(struct task_struct *task, struct kpi_attributes *out);
 void kpi_attributes_set(const struct kpi_attributes *in); /* own */
+u32 kpi_task_ptracer(struct task_struct *task); /* in task/ptracer.c */
 
 #define KPI_COUNTERS 14
 /* What getrusage() and /proc/PID/io report. Only task/usage.c knows the meaning of each counter. */

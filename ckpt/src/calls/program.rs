@@ -12,6 +12,8 @@ pub const END: u64 = u64::MAX;
 pub const LOAD_VECTORS: u64 = u64::MAX - 1;
 /// Not a call: the first argument is read as an address, for the page fault that this causes.
 pub const TOUCH: u64 = u64::MAX - 2;
+/// In the number of a call: its result is ignored.
+pub const MAY_FAIL: u64 = 1 << 32;
 /// The alignment that `XRSTOR` requires.
 const ALIGN: usize = 64;
 

@@ -88,6 +88,8 @@ pub enum Kind {
     Audit,
     /// The private pages that are in use.
     HotPages,
+    /// The process that may trace this one.
+    Ptracer,
 }
 
 impl Kind {
@@ -123,6 +125,7 @@ impl Kind {
             Self::FilePages => OPTIONAL | 0x0024,
             Self::Audit => OPTIONAL | 0x0025,
             Self::HotPages => OPTIONAL | 0x0026,
+            Self::Ptracer => OPTIONAL | 0x0027,
         }
     }
 }

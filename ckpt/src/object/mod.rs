@@ -16,6 +16,7 @@ pub mod memory_policy;
 pub mod mm;
 pub mod pagemap;
 pub mod process_state;
+pub mod ptracer;
 pub mod regions;
 pub mod regs;
 pub mod restart;

@@ -41,6 +41,14 @@ impl Task {
     }
 }
 
+impl Task {
+    /// The argument of its process's last `PR_SET_PTRACER`, or 0 if that tracer has ended.
+    pub fn ptracer(&self) -> u32 {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_ptracer(self.as_raw()) }
+    }
+}
+
 impl CurrentTask {
     /// Prepares credentials. `EPERM` if they have another real UID, and `EINVAL` if they are
     /// invalid.

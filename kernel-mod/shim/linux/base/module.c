@@ -10,6 +10,7 @@
 #include "../mm/internal.h"
 #include "../task/fence.h"
 #include "../task/landlock.h"
+#include "../task/ptracer.h"
 #include "../task/task_work.h"
 
 static int on_reboot(struct notifier_block *nb, unsigned long action, void *data)
@@ -40,6 +41,8 @@ static int __init holon_init(void)
 	rc = register_reboot_notifier(&reboot_block);
 	if (rc)
 		kapi_module_event(KAPI_UNLOAD);
+	else
+		holon_ptracer_init();
 	return rc;
 }
 
@@ -47,6 +50,7 @@ static void __exit holon_exit(void)
 {
 	unregister_reboot_notifier(&reboot_block);
 	kapi_module_event(KAPI_UNLOAD);
+	holon_ptracer_exit();
 	holon_fence_exit();
 	kpi_inotify_fini();
 }

@@ -32,7 +32,10 @@ asm(".pushsection .rodata\n"
     "	je	2f\n" /* LOAD_VECTORS */
     "	cmp	$-3, %rax\n"
     "	je	5f\n" /* TOUCH */
+    "	mov	%eax, %eax\n"
     "	syscall\n"
+    "	testb	$1, -44(%r12)\n" /* MAY_FAIL */
+    "	jnz	1b\n"
     "	mov	%rax, %rdi\n"
     "	test	%rax, %rax\n"
     "	js	3f\n"

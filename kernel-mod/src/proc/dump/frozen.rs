@@ -15,6 +15,7 @@ use ckpt::{
         contents::Contents,
         fd::Files,
         hot_pages::HotPages,
+        ptracer::Ptracer,
         regions::Regions,
         signal::{Action, Pending, Signals},
         subject::Subject,
@@ -385,6 +386,7 @@ fn append_process(
         memory_policies: memory_policy::dump(member)?,
         locks: copied_locks::dump(tree, member)?,
         hot_pages,
+        ptracer: Ptracer(member.task.ptracer()),
     };
     append(image, part.encode())
 }

@@ -71,6 +71,7 @@ impl FreezeInput<'_> {
                 part.change.map.iter().try_for_each(|vma| program.advise(vma))?;
                 self.group.iter().try_for_each(|group| program.join(*group))?;
                 part.memory_policies.bind_ranges(program, numa_nodes)?;
+                part.ptracer.set(program)?;
                 program.regions(&part.regions)?;
                 part.files.connect(program)?;
                 part.locks.take(program, &part.files)?;

@@ -1,0 +1,33 @@
+//! The process that may trace this one under Yama, as MPI ranks need for cross-memory attach.
+
+use crate::calls::{Program, Word::Is, MAY_FAIL, PRCTL};
+use crate::error::{DecodeError, EncodeError};
+use crate::image::{Kind, Reader, Record, Writer};
+
+/// The argument of `PR_SET_PTRACER`: 0 for nobody, a PID, or `u32::MAX` for any process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Ptracer(pub u32);
+
+impl Ptracer {
+    /// Adds the call that sets it. That fails if the target lacks Yama, or the tracer.
+    pub fn set(self, program: &mut Program) -> Result<(), EncodeError> {
+        const PR_SET_PTRACER: u64 = 0x5961_6d61;
+        match self.0 {
+            0 => Ok(()),
+            tracer => program.call(MAY_FAIL | PRCTL, &[Is(PR_SET_PTRACER), Is(tracer.into())]),
+        }
+    }
+}
+
+impl Record for Ptracer {
+    const KIND: Kind = Kind::Ptracer;
+    const VERSION: u16 = 1;
+
+    fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
+        out.u32(self.0)
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.u32().map(Self)
+    }
+}
