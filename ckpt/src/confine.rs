@@ -115,10 +115,12 @@ impl Rights {
             contents: Contents { segments: _, orphans },
             // These are taken by system calls, on its own descriptors and semaphores.
             locks: _,
+            unix_state,
         } = frozen;
         memory::check_addresses([change.brk])?;
         orphans.iter_mut().for_each(Vec::clear);
         threads.0.iter_mut().try_for_each(|thread| self.thread(thread))?;
+        files::unix_state(self, unix_state)?;
         files::confine(self, files)
     }
 

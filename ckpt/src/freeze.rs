@@ -19,6 +19,7 @@ use crate::object::regions::Regions;
 use crate::object::signal::Signals;
 use crate::object::thread::Threads;
 use crate::object::timer::Timers;
+use crate::object::unix_state::UnixState;
 use crate::object::usage::Times;
 
 /// A job's clocks, all read at one moment.
@@ -107,6 +108,8 @@ pub struct FreezeImage {
     pub memory_policies: MemoryPolicies,
     /// The locks that the process takes again.
     pub locks: Locks,
+    /// Descriptors in flight, and further state of its Unix sockets.
+    pub unix_state: UnixState,
     /// The pages to fetch before the process resumes.
     pub hot_pages: HotPages,
     /// Who may trace the process.
@@ -131,6 +134,9 @@ impl FreezeImage {
         }
         if !self.locks.is_empty() {
             part.put(&self.locks)?;
+        }
+        if !self.unix_state.is_empty() {
+            part.put(&self.unix_state)?;
         }
         audit::put(&mut part, self.threads.0.iter().map(|it| &it.attributes))?;
         if !self.hot_pages.0.is_empty() {
@@ -159,6 +165,7 @@ impl FreezeImage {
             contents: part.require()?,
             memory_policies: part.take()?.unwrap_or_default(),
             locks: part.take()?.unwrap_or_default(),
+            unix_state: part.take()?.unwrap_or_default(),
             hot_pages: HotPages::default(),
             ptracer: Ptracer::default(),
         };

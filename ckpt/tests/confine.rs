@@ -16,6 +16,7 @@ use ckpt::object::fd::{handle::Handle, Fd, FileKind, Files};
 use ckpt::object::fs::HomeFile;
 use ckpt::object::restart::Restart;
 use ckpt::object::task::{RLIMIT_NICE, RLIMIT_NOFILE, RLIMIT_NPROC};
+use ckpt::object::unix_state::{Addition, Attributes};
 use ckpt::object::vma::{Vma, VmaKind};
 use ckpt::stored::Images;
 use ckpt::{Body, Bytes};
@@ -255,4 +256,22 @@ fn a_socket_cannot_send_under_the_name_of_another() {
         let FileKind::UnixSocket(it) = &images.frozen[0].files.descriptions[0] else { panic!() };
         assert_eq!(it.ends[0].name, bytes(expected));
     }
+}
+
+#[test]
+fn a_socket_pair_cannot_claim_another_creator_or_owner() {
+    let mut images = acceptable(&mut Rng::new(1));
+    let of = |id, creator| Attributes {
+        options: 8,
+        mode: 0o600,
+        owner: (id, id),
+        creator,
+        creator_ids: (id, id),
+        is_disconnected: false,
+    };
+    let attributes = Some(of(0, Pid(1)));
+    let addition = Addition { group: 0, is_second: false, attributes, passed: Vec::new() };
+    images.frozen[0].unix_state.additions.push(addition);
+    rights().confine(&mut images).expect("acceptable");
+    assert_eq!(images.frozen[0].unix_state.additions[0].attributes, Some(of(USER, Pid(0))));
 }

@@ -25,7 +25,7 @@ struct kpi_unix_info {
 	u32 options; /* KPI_UNIX_* */
 	u32 backlog_max;
 	bool listens, has_peer, is_peer_closed;
-	/* It has unaccepted connections, or unread data with descriptors or a sender's identity. */
+	/* It has unaccepted connections, or unread data with a sender's identity. */
 	bool is_busy;
 };
 

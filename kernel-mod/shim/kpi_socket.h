@@ -122,21 +122,44 @@ struct kpi_pair_settings {
 
 struct kpi_pair_end {
 	struct kpi_pair_settings settings;
-	u64 peer; /* the address of the other end's file, only for comparison */
+	u64 peer; /* the address of the other end's file, only for comparison; 0 if closed */
 	u32 creator, creator_uid, creator_gid; /* SO_PEERCRED */
 	u32 unread_len; /* enough room for kpi_pair_unread() */
+	u32 passed; /* the number of descriptors in the unread messages */
+	/* Only kpi_pair_end_of() sets the rest. */
+	u32 options; /* KPI_UNIX_* */
+	u32 mode, uid, gid; /* of its inode, without the type */
+	bool is_disconnected; /* a datagram socket that has noticed the close of its peer */
+	bool has_idle_options; /* such as SO_LINGER, which only getsockopt(2) can show */
 };
 
+/* A descriptor in the unread message with this index. */
+struct kpi_pair_passed {
+	struct kpi_file *file;
+	u32 message;
+};
+
+/* Finds out how this kernel keeps descriptors in messages. Needs a descriptor table. */
+int kpi_pair_probe(void);
 /*
  * Fails unless the file is an end of a socket pair that has no state besides this and its unread
  * data. PIDs are those that `viewer` sees.
  */
 int kpi_pair_end_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_pair_end *out);
-/* Copies the unread messages, each after its length as a u32. A stream is one message. */
+/*
+ * Copies the unread messages, each after its length as a u32. A stream is one message, unless it
+ * includes descriptors.
+ */
 s64 kpi_pair_unread(struct kpi_file *f, u8 *out, size_t len);
+/* Lists up to `room` descriptors of those messages, each with a reference. */
+s64 kpi_pair_passed(struct kpi_file *f, struct kpi_pair_passed *out, size_t room);
+size_t kpi_pair_passed_by_user(void); /* all that the caller's user has in flight */
 int kpi_pair_create(u32 type, struct kpi_file **ends);
-/* Sends a message from this end, regardless of its buffer size. */
-int kpi_pair_send(struct kpi_file *f, const u8 *data, size_t len);
+/* Sends a message from this end, regardless of its buffer size, with descriptors of the caller. */
+int kpi_pair_send(struct kpi_file *f, const u8 *data, size_t len, const u32 *fds, size_t count);
+void kpi_pair_close(struct kpi_file *f); /* takes the reference, and has its effects at once */
+/* Sets the creator, the attributes of the inode and `is_disconnected`. */
+int kpi_pair_adopt(struct kpi_file *f, const struct kpi_pair_end *end);
 int kpi_pair_apply(struct kpi_file *f, const struct kpi_pair_settings *settings, u32 fd);
 void kpi_pair_silence(struct kpi_file *f); /* clears O_ASYNC */
 

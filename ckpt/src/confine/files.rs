@@ -3,17 +3,35 @@
 use alloc::vec::Vec;
 
 use super::{require, Refusal, Result, Rights};
+use crate::id::Pid;
+use crate::object::creds::Creds;
 use crate::object::fd::node_socket::{NodeSocket, Source};
 use crate::object::fd::pty::{Master, DEFAULT_GROUP};
 use crate::object::fd::socket::End;
 use crate::object::fd::unix::{Link, Socket, NAME_LEN_MAX, SOCK_DGRAM};
 use crate::object::fd::{FileKind, Files};
 use crate::object::task::RLIMIT_NOFILE;
+use crate::object::unix_state::{Attributes, UnixState};
 
 pub(super) fn confine(rights: &Rights, files: &mut Files) -> Result {
     let fits = files.fds.iter().all(|it| u64::from(it.fd) < rights.limits[RLIMIT_NOFILE]);
     require(fits, Refusal::Limit("open files"))?;
     files.descriptions.iter_mut().try_for_each(|kind| description(rights, kind))
+}
+
+/// The module passes only descriptors that the tables of the same images have.
+pub(super) fn unix_state(rights: &Rights, state: &mut UnixState) -> Result {
+    let UnixState { hidden: _, additions } = state;
+    for attributes in additions.iter_mut().flat_map(|it| &mut it.attributes) {
+        let Attributes { options: _, mode: _, is_disconnected: _, owner, creator, creator_ids } =
+            attributes;
+        let Creds { user, group, .. } = &rights.creds;
+        *owner = (user.fs, group.fs);
+        (*creator, *creator_ids) = (Pid(0), (user.effective, group.effective));
+    }
+    let passed: usize = additions.iter().map(|it| it.passed.len()).sum();
+    let fits = u64::try_from(passed).is_ok_and(|it| it <= rights.limits[RLIMIT_NOFILE]);
+    require(fits, Refusal::Limit("open files"))
 }
 
 fn description(rights: &Rights, kind: &mut FileKind) -> Result {

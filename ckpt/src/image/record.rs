@@ -82,6 +82,8 @@ pub enum Kind {
     MemoryPolicies,
     /// File locks and semaphore adjustments.
     Locks,
+    /// Descriptors in flight, and further state of Unix sockets.
+    UnixState,
     /// The pages of mapped files that are in use.
     FilePages,
     /// Login UIDs and audit sessions.
@@ -122,6 +124,7 @@ impl Kind {
             Self::Contents => 0x0123,
             Self::MemoryPolicies => 0x0124,
             Self::Locks => 0x0130,
+            Self::UnixState => 0x0131,
             Self::FilePages => OPTIONAL | 0x0024,
             Self::Audit => OPTIONAL | 0x0025,
             Self::HotPages => OPTIONAL | 0x0026,

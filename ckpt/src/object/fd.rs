@@ -239,6 +239,11 @@ impl Files {
             .map(|fd| fd.fd)
     }
 
+    /// Whether the number is a descriptor.
+    pub fn has(&self, fd: u32) -> bool {
+        self.group_of(fd).is_some()
+    }
+
     /// The lowest number that is not a descriptor.
     pub fn first_unused(&self) -> u32 {
         (0..).zip(&self.fds).take_while(|(number, it)| it.fd == *number).map(|_| 1).sum()

@@ -26,5 +26,6 @@ pub mod subject;
 pub mod task;
 pub mod thread;
 pub mod timer;
+pub mod unix_state;
 pub mod usage;
 pub mod vma;

@@ -92,6 +92,7 @@ pub fn freeze_image(rng: &mut Rng) -> FreezeImage {
         pagemap,
         memory_policies: Default::default(),
         locks: Default::default(),
+        unix_state: Default::default(),
         hot_pages: Default::default(),
         ptracer: Default::default(),
         signals: signals(rng),

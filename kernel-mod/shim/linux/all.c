@@ -112,6 +112,7 @@
 #include "net/packet_queue.c"
 #include "net/socket_allowed.c"
 #include "net/socket_pair.c"
+#include "net/socket_pair_queue.c"
 #include "net/socket_path.c"
 #include "net/socket_proxy.c"
 #include "net/socket_proxy_msg.c"

@@ -5,5 +5,6 @@ pub(crate) mod facts;
 mod job_control;
 pub(crate) mod members;
 pub(crate) mod paths;
+pub(crate) mod queues;
 mod relocation;
 pub(crate) mod snapshot;

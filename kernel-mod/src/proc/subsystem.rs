@@ -95,6 +95,9 @@ fn load() -> Result {
     cpu_waits::load()?;
     let proc = runtime::global().set(Runtime::new(job::tables()?)?)?;
     file_hooks::register()?;
+    if let Err(errno) = kapi::net::socket_pair::probe() {
+        log::warn!("sockets with descriptors in flight cannot move on this kernel: {errno}");
+    }
     kapi::fs::sysview::set_policy(&super::guard::kernel_files::KernelFiles)?;
     let hooks = HOOKS.set(Mutex::new(lock_class!(c"holon-proc-doors"), None)?)?;
     let hook = exits::Hook::new(&proc.wake)?;

@@ -6,6 +6,7 @@ pub(crate) mod file;
 pub(crate) mod ids;
 pub(crate) mod outcome;
 pub(crate) mod process;
+pub(crate) mod queues;
 pub(crate) mod saved_exec;
 pub(crate) mod sharing;
 pub(crate) mod streams;

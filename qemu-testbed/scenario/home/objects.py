@@ -17,7 +17,8 @@ PROGRAM = Path(__file__).with_name("objects_job.py").read_text()
 # The child of `connections` inherits what earlier cases have opened, and `sessions` needs the last
 # close of its master.
 CASES = " ".join(sys.argv[2:]) or (
-    "trees dead_ends terminals datagrams connections sessions listeners inotify directory")
+    "trees dead_ends terminals datagrams connections sessions listeners in_flight inotify "
+    "directory")
 CLEANUP = ExitStack()
 
 
@@ -91,6 +92,8 @@ def refusals() -> None:
     cases = {
         "s.connect('/run/systemd/journal/stdout')": "outside the job",
         "s.bind('s'); s.listen(); c = socket(AF_UNIX); c.connect('s')": "not been accepted",
+        "a, b = socketpair(); send_fds(a, [b'.'], [f := os.open('f', os.O_CREAT)]); os.close(f)":
+            "no longer has open",
         "a, b, c = (socket(AF_UNIX, SOCK_DGRAM) for _ in 'abc'); b.bind('b'); c.bind('c');"
         "a.connect('b'); b.connect('c')": "is a socket",
         "import fcntl, termios; fcntl.ioctl(os.openpty()[1], termios.TIOCSETD, b'\\x1b\\0\\0\\0')":

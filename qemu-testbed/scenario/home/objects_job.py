@@ -248,6 +248,28 @@ def connections():
     yield half.recv(99)
 
 
+def in_flight():
+    """Of the passed files, only the regular one is still open."""
+    server = bound("carrier")
+    client = connected("carrier")
+    accepted, (near, far) = server.accept()[0], socket.socketpair()
+    (source, sink), kept = os.pipe(), os.open("kept", os.O_RDWR | os.O_CREAT)
+    os.unlink("kept")
+    os.write(sink, b"piped")
+    socket.send_fds(near, [b"inner"], [counter := os.eventfd(7)])
+    client.send(b"plain ")
+    socket.send_fds(client, [b"outer"], [source, far.fileno(), kept])
+    client.send(b"rest")
+    for fd in counter, source, far.detach():
+        os.close(fd)
+    yield
+    data, (source, inner, same), _, _ = socket.recv_fds(accepted, 99, 9)
+    os.write(kept, b"shared")
+    yield data, accepted.recv(99), os.read(source, 99), os.lseek(same, 0, os.SEEK_CUR)
+    data, (counter,), _, _ = socket.recv_fds(socket.socket(fileno=inner), 99, 9)
+    yield data, os.eventfd_read(counter)
+
+
 def datagrams():
     # Its descriptor comes before that of its target.
     sender = socket.socket(AF_UNIX, SOCK_DGRAM)

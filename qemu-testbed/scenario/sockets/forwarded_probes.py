@@ -186,8 +186,9 @@ class Prober:
         self.unused = os.openpty()
         self.pipe = os.pipe()
         os.write(self.pipe[1], b"unread")
-        # A pipe that only this process has would move with it.
+        # A pipe that only this process has would move with it, and so would a plain pair.
         self.carrier = socket.socketpair()
+        self.carrier[1].setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         socket.send_fds(self.carrier[0], [b"."], self.pipe)
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         set_controlling = 0x540e

@@ -77,6 +77,8 @@ reasons! {
         Socket: Exec "is a socket." "Close it before the exec, or mark it close-on-exec.";
         SocketFamily: Move "is a socket of a family that cannot be used from another node."
             "Move the process when the descriptor is closed.";
+        SocketStranded: Move "is a socket that would stay behind on a node other than the home."
+            "The balancer leaves such a process where it is. Use clusterctl migrate.";
         AddressBalanced: Move "is a socket of the job's address, whose clients could notice a move."
             "The balancer leaves such a process where it is. Use clusterctl migrate.";
     }
@@ -412,7 +414,8 @@ reasons! {
             set up by another user."
             "Move the job when the socket is closed.";
         HomeSocketBusy: Move "is a socket with a connection that has not been accepted, or with \
-            unread data that exceeds 1 MiB or includes descriptors or its sender's identity."
+            unread data that exceeds 1 MiB or includes its sender's identity or a file that the \
+            job no longer has open."
             "Try again.";
         HomeSocketPath: Move "is a socket whose path is on NFS, or is not the process's to replace."
             "Have the program create the socket in its working directory or in /tmp.";

@@ -46,7 +46,7 @@ pub struct End {
     /// `F_SETSIG`.
     pub signal: u32,
     /// The messages that it has yet to receive, each after its length as a little-endian `u32`. The
-    /// data of a stream is one message.
+    /// data of a stream is one message, unless it includes descriptors.
     pub unread: Bytes,
 }
 

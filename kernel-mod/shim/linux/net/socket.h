@@ -39,10 +39,14 @@ struct file *holon_unix_new(u32 type);
 bool holon_unix_has_rare_state(struct sock *sk); /* which no image can hold */
 bool holon_unix_get_owner(struct file *file, struct pid_namespace *ns,
 			  struct kpi_pair_settings *out);
-/* Leaves out the owner and the creator. Returns false if it has too much unread data. */
-bool holon_unix_describe(struct kpi_file *f, struct kpi_pair_end *out);
+/* Leaves out the owner and the creator. */
+void holon_unix_describe(struct kpi_file *f, struct kpi_pair_end *out);
+
+/* socket_pair_queue.c */
+size_t holon_unix_unread_len(struct sock *sk);
 
 /* unix_dump.c */
+u32 holon_unix_options(const struct sock *sk); /* KPI_UNIX_* */
 bool holon_unix_may_replace(const struct path *path);
 
 /* socket_path.c */

@@ -3,13 +3,9 @@
 #include <linux/file.h>
 #include <linux/pid_namespace.h>
 #include <linux/security.h>
-#include <linux/unaligned.h>
 #include <net/af_unix.h>
 
 #include "socket.h"
-
-/* A pair with more unread data in one direction stays on its node. */
-#define PAIR_UNREAD_MAX (1 << 20)
 
 struct sock *holon_unix_sock(struct kpi_file *f)
 {
@@ -32,15 +28,34 @@ bool holon_unix_has_rare_state(struct sock *sk)
 	       sock_flag(sk, SOCK_URGINLINE) || holon_unix_rights_notrunc(sk);
 }
 
-/* Whether it lacks all state that struct kpi_pair_settings leaves out. */
+/* Whether it lacks all state with an effect that struct kpi_pair_end leaves out. */
 static bool pair_is_plain(struct sock *sk)
 {
-	struct unix_sock *u = unix_sk(sk);
-
-	return !holon_unix_has_rare_state(sk) && !smp_load_acquire(&u->addr) &&
-	       !atomic_read(&u->scm_stat.nr_fds) && !READ_ONCE(sk->sk_err) &&
+	return !holon_unix_has_rare_state(sk) && !smp_load_acquire(&unix_sk(sk)->addr) &&
 	       !sk->sk_scm_credentials && !sk->sk_scm_security && !sk->sk_scm_pidfd &&
 	       sk->sk_scm_rights;
+}
+
+static bool pair_has_idle_options(struct sock *sk)
+{
+	return sock_flag(sk, SOCK_LINGER) || sock_flag(sk, SOCK_BROADCAST) ||
+	       sock_flag(sk, SOCK_DBG) || sock_flag(sk, SOCK_LOCALROUTE) ||
+	       READ_ONCE(sk->sk_priority) || READ_ONCE(sk->sk_mark);
+}
+
+/* Whether its peer had no name and is closed, and no other socket is connected to it. */
+static bool pair_is_alone(struct sock *sk, bool *is_disconnected)
+{
+	struct sock *peer;
+
+	guard(spinlock)(&unix_sk(sk)->lock);
+	peer = unix_sk(sk)->peer;
+	if (peer)
+		return sock_flag(peer, SOCK_DEAD) && !smp_load_acquire(&unix_sk(peer)->addr);
+	*is_disconnected = true;
+	/* The file and the table of all Unix sockets have one reference each. */
+	return sk->sk_type == SOCK_DGRAM && refcount_read(&sk->sk_refcnt) == 2 &&
+	       skb_queue_empty_lockless(&sk->sk_receive_queue);
 }
 
 /* The file of the other end, or NULL. It has no reference, and must only be compared. */
@@ -64,21 +79,6 @@ static struct file *pair_peer_file(struct sock *sk)
 	return file;
 }
 
-static size_t pair_unread_len(struct sock *sk)
-{
-	struct sk_buff *skb;
-	size_t len = 0;
-
-	if (sk->sk_type == SOCK_STREAM) {
-		len = READ_ONCE(unix_sk(sk)->inq_len);
-		return len ? sizeof(u32) + len : 0;
-	}
-	guard(spinlock)(&sk->sk_receive_queue.lock);
-	skb_queue_walk(&sk->sk_receive_queue, skb)
-		len += sizeof(u32) + skb->len;
-	return len;
-}
-
 /* Only a process can be recreated as the owner, not a thread or a process group. */
 bool holon_unix_get_owner(struct file *file, struct pid_namespace *ns,
 			  struct kpi_pair_settings *out)
@@ -95,11 +95,10 @@ bool holon_unix_get_owner(struct file *file, struct pid_namespace *ns,
 	return out->owner && owner->pid_type == PIDTYPE_TGID;
 }
 
-bool holon_unix_describe(struct kpi_file *f, struct kpi_pair_end *out)
+void holon_unix_describe(struct kpi_file *f, struct kpi_pair_end *out)
 {
 	struct sock *sk = holon_unix_sock(f);
 	struct file *file = (struct file *)f;
-	const size_t unread_len = pair_unread_len(sk);
 
 	*out = (struct kpi_pair_end){
 		.settings = {
@@ -113,9 +112,9 @@ bool holon_unix_describe(struct kpi_file *f, struct kpi_pair_end *out)
 			.receive_timeout_ms = kpi_socket_timeout_ms(f, false),
 		},
 		.peer = (unsigned long)pair_peer_file(sk),
-		.unread_len = unread_len,
+		.unread_len = min_t(size_t, holon_unix_unread_len(sk), U32_MAX),
+		.passed = atomic_read(&unix_sk(sk)->scm_stat.nr_fds),
 	};
-	return unread_len <= PAIR_UNREAD_MAX;
 }
 
 size_t kpi_socket_peer_identity(struct kpi_file *f)
@@ -131,59 +130,27 @@ int kpi_pair_end_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_p
 	struct file *file = (struct file *)f;
 	struct pid_namespace *ns;
 
-	if (!sk || !pair_is_plain(sk) || !holon_unix_describe(f, out))
+	if (!sk || !pair_is_plain(sk))
 		return -EOPNOTSUPP;
+	holon_unix_describe(f, out);
+	if (out->peer ? READ_ONCE(sk->sk_err) : !pair_is_alone(sk, &out->is_disconnected))
+		return -EOPNOTSUPP;
+	out->options = holon_unix_options(sk);
+	out->has_idle_options = pair_has_idle_options(sk);
+	out->mode = file_inode(file)->i_mode & S_IALLUGO;
+	out->uid = __kuid_val(file_inode(file)->i_uid);
+	out->gid = __kgid_val(file_inode(file)->i_gid);
 	guard(rcu)();
 	ns = task_active_pid_ns(viewer);
-	if (!ns || !out->peer || !holon_unix_get_owner(file, ns, &out->settings))
+	if (!ns || !holon_unix_get_owner(file, ns, &out->settings))
 		return -EOPNOTSUPP;
 	guard(spinlock)(&sk->sk_peer_lock);
-	/* A new pair would not have the results of fchmod(2) and fchown(2). */
-	if (!sk->sk_peer_cred || file_inode(file)->i_mode != (S_IFSOCK | S_IRWXUGO) ||
-	    !uid_eq(file_inode(file)->i_uid, sk->sk_peer_cred->fsuid) ||
-	    !gid_eq(file_inode(file)->i_gid, sk->sk_peer_cred->fsgid))
+	if (!sk->sk_peer_cred)
 		return -EOPNOTSUPP;
 	out->creator = pid_nr_ns(sk->sk_peer_pid, ns);
 	out->creator_uid = __kuid_val(sk->sk_peer_cred->euid);
 	out->creator_gid = __kgid_val(sk->sk_peer_cred->egid);
 	return 0;
-}
-
-/* The queue is read directly, because MSG_PEEK reaches an empty datagram only once. */
-static s64 pair_unread_messages(struct sock *sk, u8 *out, size_t room)
-{
-	struct sk_buff *skb;
-	size_t len = 0;
-
-	guard(spinlock)(&sk->sk_receive_queue.lock);
-	skb_queue_walk(&sk->sk_receive_queue, skb) {
-		if (room - len < sizeof(u32) + skb->len ||
-		    skb_copy_bits(skb, 0, out + len + sizeof(u32), skb->len))
-			return -ESTALE;
-		put_unaligned_le32(skb->len, out + len);
-		len += sizeof(u32) + skb->len;
-	}
-	return len;
-}
-
-s64 kpi_pair_unread(struct kpi_file *f, u8 *out, size_t room)
-{
-	struct sock *sk = holon_unix_sock(f);
-	struct msghdr msg = {};
-	struct kvec vec;
-
-	if (!sk)
-		return -EINVAL;
-	if (sk->sk_type != SOCK_STREAM)
-		return pair_unread_messages(sk, out, room);
-	if (room <= sizeof(u32))
-		return 0;
-	vec = (struct kvec){ out + sizeof(u32), room - sizeof(u32) };
-	put_unaligned_le32(vec.iov_len, out);
-	if (kernel_recvmsg(sk->sk_socket, &msg, &vec, 1, vec.iov_len, MSG_PEEK | MSG_DONTWAIT) !=
-	    vec.iov_len)
-		return -ESTALE;
-	return room;
 }
 
 struct file *holon_unix_new(u32 type)
@@ -213,19 +180,42 @@ int kpi_pair_create(u32 type, struct kpi_file **ends)
 	return 0;
 }
 
-int kpi_pair_send(struct kpi_file *f, const u8 *data, size_t len)
+void kpi_pair_close(struct kpi_file *f)
 {
-	struct msghdr msg = { .msg_flags = MSG_DONTWAIT | MSG_NOSIGNAL };
-	struct kvec vec = { (u8 *)data, len };
-	struct sock *sk = holon_unix_sock(f);
-	int rc;
+	__fput_sync((struct file *)f);
+}
 
-	if (!sk)
+int kpi_pair_adopt(struct kpi_file *f, const struct kpi_pair_end *end)
+{
+	struct inode *inode = file_inode((struct file *)f);
+	struct sockaddr nowhere = { .sa_family = AF_UNSPEC };
+	struct sock *sk = holon_unix_sock(f);
+	const struct cred *replaced;
+	struct cred *creator;
+	struct pid *pid;
+
+	if (!sk || (end->is_disconnected && sk->sk_type != SOCK_DGRAM))
 		return -EINVAL;
-	/* kpi_pair_apply() sets the real size. */
-	WRITE_ONCE(sk->sk_sndbuf, INT_MAX / 2);
-	rc = kernel_sendmsg(sk->sk_socket, &msg, &vec, 1, len);
-	return rc == len ? 0 : rc < 0 ? rc : -ENOBUFS;
+	creator = prepare_creds();
+	if (!creator)
+		return -ENOMEM;
+	creator->euid = KUIDT_INIT(end->creator_uid);
+	creator->egid = KGIDT_INIT(end->creator_gid);
+	replaced = creator;
+	pid = find_get_pid(end->creator & INT_MAX);
+	scoped_guard(spinlock, &sk->sk_peer_lock) {
+		swap(sk->sk_peer_cred, replaced);
+		if (pid)
+			swap(sk->sk_peer_pid, pid);
+	}
+	put_cred(replaced);
+	put_pid(pid);
+	inode->i_mode = S_IFSOCK | (end->mode & S_IALLUGO);
+	inode->i_uid = KUIDT_INIT(end->uid);
+	inode->i_gid = KGIDT_INIT(end->gid);
+	if (!end->is_disconnected)
+		return 0;
+	return kernel_connect(sk->sk_socket, (void *)&nowhere, sizeof(nowhere), 0);
 }
 
 static long pair_timeout(s64 ms)
@@ -249,6 +239,9 @@ int kpi_pair_apply(struct kpi_file *f, const struct kpi_pair_settings *settings,
 	WRITE_ONCE(sk->sk_rcvtimeo, pair_timeout(settings->receive_timeout_ms));
 	WRITE_ONCE(sk->sk_shutdown, settings->shutdown & SHUTDOWN_MASK);
 	release_sock(sk);
+	/* Another process may have added it to an epoll instance already. */
+	if (settings->shutdown)
+		sk->sk_state_change(sk);
 	kpi_file_flags_set(f, O_NONBLOCK | O_APPEND, settings->flags);
 	if (settings->owner || settings->signal)
 		rc = f_setown(file, settings->owner & INT_MAX, true);

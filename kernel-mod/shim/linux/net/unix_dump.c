@@ -9,7 +9,7 @@
 #define UNIX_PASSES_SENDER \
 	(KPI_UNIX_PASS_CREDENTIALS | KPI_UNIX_PASS_SECURITY | KPI_UNIX_PASS_PIDFD)
 
-static u32 unix_options(const struct sock *sk)
+u32 holon_unix_options(const struct sock *sk)
 {
 	return (sk->sk_scm_credentials ? KPI_UNIX_PASS_CREDENTIALS : 0) |
 	       (sk->sk_scm_security ? KPI_UNIX_PASS_SECURITY : 0) |
@@ -27,12 +27,12 @@ static bool unix_is_busy(struct sock *sk)
 	guard(spinlock)(&sk->sk_receive_queue.lock);
 	skb_queue_walk(&sk->sk_receive_queue, skb) {
 		if (READ_ONCE(sk->sk_state) == TCP_LISTEN ||
-		    (unix_options(sk) & UNIX_PASSES_SENDER))
+		    (holon_unix_options(sk) & UNIX_PASSES_SENDER))
 			return true;
 		if (sk->sk_type == SOCK_DGRAM && skb->sk && READ_ONCE(unix_sk(skb->sk)->addr))
 			return true;
 	}
-	return atomic_read(&unix_sk(sk)->scm_stat.nr_fds);
+	return false;
 }
 
 int kpi_unix_info_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_unix_info *out)
@@ -43,11 +43,12 @@ int kpi_unix_info_of(struct kpi_file *f, struct task_struct *viewer, struct kpi_
 	if (!sk || holon_unix_has_rare_state(sk))
 		return -EOPNOTSUPP;
 	*out = (struct kpi_unix_info){
-		.options = unix_options(sk),
+		.options = holon_unix_options(sk),
 		.backlog_max = READ_ONCE(sk->sk_max_ack_backlog),
 		.listens = READ_ONCE(sk->sk_state) == TCP_LISTEN,
 	};
-	out->is_busy = !holon_unix_describe(f, &out->end) || unix_is_busy(sk);
+	holon_unix_describe(f, &out->end);
+	out->is_busy = unix_is_busy(sk);
 	scoped_guard(spinlock, &unix_sk(sk)->lock) {
 		out->has_peer = unix_sk(sk)->peer;
 		out->is_peer_closed = out->has_peer && sock_flag(unix_sk(sk)->peer, SOCK_DEAD);

@@ -46,10 +46,10 @@ use crate::{
     job, net,
     postcopy::{address_space, pagemap},
     proc::{
-        inspect::{blockers, paths},
+        inspect::{blockers, paths, queues},
         object::{
             address, copied_locks,
-            fd::{dump, handle, sigio, terminal},
+            fd::{dump, handle, sigio, socket, terminal},
             group_stop, memory_policy, stores, timers, usage,
         },
         surrogate::signals::SIGSTOP,
@@ -94,7 +94,7 @@ fn recounted(
         outgoing.note_progress();
         let may_change = match obstacles {
             Some(obstacles) => obstacles.reasons.iter().all(is_counted),
-            None => stores::is_choice_doubtful(&members),
+            None => stores::is_choice_doubtful(&members) || socket::is_any_stranded(&members),
         };
         if recounts == RECOUNTS || !may_change {
             return Ok((members, obstacles));
@@ -122,13 +122,19 @@ fn freeze_and_snapshot(
         other => dump_failure(other),
     })?;
     outgoing.note_progress();
-    let mut members = outgoing.members().map_err(dump_failure)?;
-    outgoing.note_progress();
-    members.is_frozen = true;
-    members.were_writers_counted = outgoing.were_writers_counted.load(Ordering::Relaxed);
-    discount_own_references(outgoing, &mut members);
-    stores::choose_uncached(&mut members).map_err(dump_failure)?;
-    Ok(members)
+    let mut choice = queues::Choice::default();
+    loop {
+        let mut members = outgoing.members().map_err(dump_failure)?;
+        outgoing.note_progress();
+        members.is_frozen = true;
+        members.were_writers_counted = outgoing.were_writers_counted.load(Ordering::Relaxed);
+        choice.add_to(&mut members).map_err(dump_failure)?;
+        discount_own_references(outgoing, &mut members);
+        stores::choose_uncached(&mut members).map_err(dump_failure)?;
+        if choice.accepts(&members).map_err(dump_failure)? {
+            return Ok(members);
+        }
+    }
 }
 
 /// Whether these are the processes of the manifests, with the same address spaces.
@@ -370,6 +376,7 @@ fn append_process(
     });
     let times = usage::of_process(&member.snapshot.outline.facts);
     let part = FreezeImage {
+        unix_state: socket::state(tree, member, &files)?,
         freeze: Freeze { attempt, process, epoch, clocks: timers::clocks(&member.task), times },
         pagemap: change_set.pagemap,
         signals: Signals {

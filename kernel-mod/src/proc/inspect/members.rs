@@ -89,20 +89,30 @@ pub(crate) fn snapshot(
         other => other?,
     }
     note_address(&mut members, root, scope, cause);
-    members.sharing = Sharing::of(&members.all, copies_state)?;
     if copies_state {
-        (members.copies_state, members.open_files) = (true, OpenFiles::of(&members.all)?);
-        members.terminals = Terminals::of(&members.all)?;
-        members.sharing.unpin_all();
-        members.sockets = socket_rules(root, cause)?;
+        (members.copies_state, members.sockets) = (true, socket_rules(root, cause)?);
+    }
+    members.takes_stores = cause == Cause::Homeward && !stores_beside_others(&members)?;
+    note_users(&mut members)?;
+    Ok(members)
+}
+
+/// Finds out who uses the files of the snapshots. It is repeated when these gain descriptors.
+#[inline(never)]
+pub(super) fn note_users(tree: &mut ProcessTree) -> Result {
+    // The references of an earlier result would be counted.
+    tree.sharing = Sharing::default();
+    tree.sharing = Sharing::of(&tree.all, &tree.queues.repeated, tree.copies_state)?;
+    if tree.copies_state {
+        (tree.open_files, tree.terminals) = (OpenFiles::of(&tree.all)?, Terminals::of(&tree.all)?);
+        tree.sharing.unpin_all();
     }
     // Only a frozen process's epoll entries can be checked.
-    members.sharing.is_uncertain |= members.all.iter().any(fd::has_epoll);
-    members.takes_stores = cause == Cause::Homeward && !stores_beside_others(&members)?;
-    if members.takes_stores {
-        members.sharing.unpin_writers();
+    tree.sharing.is_uncertain |= tree.all.iter().any(fd::has_epoll);
+    if tree.takes_stores {
+        tree.sharing.unpin_writers();
     }
-    Ok(members)
+    Ok(())
 }
 
 fn socket_rules(root: GlobalPid, cause: Cause) -> Result<SocketRules> {

@@ -5,6 +5,7 @@
 //! state ([`pipe`], [`fifo`], [`socket`], [`terminal`], [`pty`] and the kinds in [`OBJECTS`]). Any
 //! other file stays on its node, and is used through a proxy ([`remote`]).
 
+pub(crate) mod connection;
 pub(crate) mod copied;
 pub(crate) mod dump;
 pub(crate) mod epoll;
@@ -122,6 +123,11 @@ pub(crate) fn is_recreated(tree: &ProcessTree, file: &FileRef) -> bool {
         || terminal::is_hung_up(tree, file)
         || tree.terminals.find(file).is_some()
         || info.kind == file_ref::KIND_SOCKET && socket::is_private_pair(tree, file)
+}
+
+/// Whether it is a kind of object that needs nothing from a file system.
+pub(crate) fn is_self_contained(file: &FileRef) -> bool {
+    file.pipe().is_some() || kind_of(file, &file.info()).is_some()
 }
 
 /// Whether the process has an epoll instance.

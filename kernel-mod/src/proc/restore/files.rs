@@ -6,16 +6,23 @@ use ckpt::{
     calls::FIRST_FREE_FD,
     object::{
         fd::{
+            epoll::Source as Descriptor,
             node_socket::{NodeSocket, Source},
-            unix::Socket,
             Earlier, FileKind, Files,
         },
         fs::{HomeFile, DELETED_SUFFIX},
+        unix_state::UnixState,
         vma::Reopen,
     },
     FreezeImage,
 };
-use kapi::{alloc::collected, fd::file_ref::FileRef, task::current::CurrentTask, Errno, Result};
+use kapi::{
+    alloc::collected,
+    fd::file_ref::FileRef,
+    task::{current::CurrentTask, Task},
+    Errno, Result,
+};
+use netproto::Pid;
 
 use super::{
     confined,
@@ -26,8 +33,9 @@ use crate::{
     proc::object::{
         creds, directory,
         fd::{
-            copied, fifo, inotify, io_uring, kernel_file, node_socket, path, pipe, remote, socket,
-            timerfd, unix_restore, O_PATH,
+            connection::{self, Connection, Tree},
+            copied, fifo, inotify, io_uring, kernel_file, node_socket, path, pipe, remote, timerfd,
+            unix_restore, O_PATH,
         },
         held, locks,
     },
@@ -80,6 +88,8 @@ pub(crate) fn finish(
         remote: vec::IntoIter::default(),
         next_created: FIRST_FREE_FD,
         opened: Vec::new(),
+        unix_state: &part.unix_state,
+        unfilled: Vec::new(),
     };
     table.opened.try_reserve_exact(files.descriptions.len())?;
     // The exec of the image has given the helper its own credentials back.
@@ -98,8 +108,52 @@ pub(crate) fn finish(
     *member.locks.lock() = locks::claim(current, member.process(), &table.opened)?;
     member.progress.lock().has_files = true;
     member.wake.wake_all();
+    pass_files(current, incoming, member, table.unfilled)?;
     connect_to_others(current, incoming, member, files)?;
-    install_watched(current, incoming, files).map(|()| number)
+    install_watched(current, incoming, files)?;
+    member.progress.lock().has_taken_files = true;
+    member.wake.wake_all();
+    Ok(number)
+}
+
+impl Tree for Incoming {
+    fn task(&self, pid: Pid) -> Option<Task> {
+        self.members.iter().find(|it| it.process().pid == pid)?.task().ok()
+    }
+
+    fn file(&self, source: Descriptor) -> Result<FileRef> {
+        let other = self.members.get(usize::from(source.member)).ok_or(Errno::EINVAL)?;
+        // Any other number could be that of the restorer's own descriptor.
+        if !other.freeze_image()?.files.has(source.fd) {
+            return Err(Errno::EBADF);
+        }
+        self.wait(&other.wake, || other.progress.lock().has_files)?;
+        other.task()?.file(source.fd)
+    }
+}
+
+/// Queues the messages of the sockets that have descriptors in flight.
+#[inline(never)]
+fn pass_files(
+    current: &CurrentTask,
+    incoming: &Incoming,
+    member: &Member,
+    unfilled: Vec<Connection<'_>>,
+) -> Result {
+    unfilled.into_iter().try_for_each(|it| {
+        incoming.note_progress();
+        let creds = creds::prepare(current, &member.manifest.creds)?;
+        current.with_creds(creds, || current.without_limits(|| it.fill(current, incoming)))
+    })
+}
+
+/// Closes the descriptors that have stood for files in flight, once no process needs them.
+#[inline(never)]
+pub(super) fn close_hidden(current: &CurrentTask, incoming: &Incoming, hidden: &[u32]) -> Result {
+    for other in incoming.members.iter().filter(|_| !hidden.is_empty()) {
+        incoming.wait(&other.wake, || other.progress.lock().has_taken_files)?;
+    }
+    hidden.iter().try_for_each(|fd| current.close(*fd))
 }
 
 /// Gives the restorer descriptors for the locks that the process holds through mappings.
@@ -144,9 +198,7 @@ pub(super) fn verify_watches(current: &CurrentTask, member: &Member, files: &Fil
 #[inline(never)]
 fn install_watched(current: &CurrentTask, incoming: &Incoming, files: &Files) -> Result {
     for (fd, source) in files.epoll_entries().filter_map(|it| Some((it.fd, it.item.source?))) {
-        let other = incoming.members.get(usize::from(source.member)).ok_or(Errno::EINVAL)?;
-        incoming.wait(&other.wake, || other.progress.lock().has_files)?;
-        let file = other.task()?.file(source.fd)?;
+        let file = incoming.file(source)?;
         current.without_limits(|| current.install_at(&file, fd, false))?;
     }
     Ok(())
@@ -164,11 +216,14 @@ struct Rebuilt<'a> {
     /// The descriptor of the next object that the restorer has created.
     next_created: u32,
     opened: Vec<FileRef>,
+    unix_state: &'a UnixState,
+    /// The sockets whose messages have to wait for the tables of other processes.
+    unfilled: Vec<Connection<'a>>,
 }
 
-impl Rebuilt<'_> {
+impl<'a> Rebuilt<'a> {
     /// Gets the next open file, whose first descriptor is `fd`.
-    fn add(&mut self, fd: u32, kind: &FileKind) -> Result {
+    fn add(&mut self, fd: u32, kind: &'a FileKind) -> Result {
         let file = match kind {
             FileKind::Shared(of) => self.earlier(*of)?,
             FileKind::PipeEnd(end) => pipe::open_end(&self.earlier(end.of)?, end.flags)?,
@@ -186,13 +241,9 @@ impl Rebuilt<'_> {
                 io_uring::fill(self.current, self.created()?, it, self.member.manifest.task.nice)?
             }
             FileKind::TimerFd(it) => timerfd::restore_flags(self.created()?, it)?,
-            FileKind::SocketPair(pair) => {
-                let [first, second] = socket::create(pair)?;
-                self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;
-                first
-            }
+            _ if connection::applies_to(kind) => self.connection(kind)?,
             FileKind::Inotify(it) => inotify::fill(self.created()?, self.incoming.process.job, it)?,
-            FileKind::UnixSocket(it) => self.unix_socket(it)?,
+            FileKind::UnixSocket(it) => unix_restore::create(self.current, it, self.incoming)?,
             FileKind::SocketPairEnd(end) => {
                 let creator = self.finished(end.of.member)?.unwrap_or(self.member);
                 let second = creator.second_ends.lock().remove(end.of.group);
@@ -222,12 +273,18 @@ impl Rebuilt<'_> {
     }
 
     #[inline(never)]
-    fn unix_socket(&self, saved: &Socket) -> Result<FileRef> {
-        let members = &self.incoming.members;
-        let task_of = |pid| members.iter().find(|it| it.process().pid == pid)?.task().ok();
-        let (first, second) = unix_restore::create(self.current, saved, &task_of)?;
+    fn connection(&mut self, kind: &'a FileKind) -> Result<FileRef> {
+        let group = self.opened.len() as u32;
+        let connection = Connection::new(self.current, kind, self.unix_state.of(group))?;
+        let (first, second) = connection.ends();
         if let Some(second) = second {
-            self.member.second_ends.lock().insert(self.opened.len() as u32, second)?;
+            self.member.second_ends.lock().insert(group, second)?;
+        }
+        if connection.passes_files() {
+            self.unfilled.try_reserve(1)?;
+            self.unfilled.push(connection);
+        } else {
+            connection.fill(self.current, self.incoming)?;
         }
         Ok(first)
     }

@@ -324,6 +324,7 @@ impl ParkedThread {
         fd::epoll::finish(current, &part.files)?;
         fd::io_uring::finish(current, &part.files, &mut self.incoming.disabled_rings.lock())?;
         files::verify_watches(current, &self.member, &part.files)?;
+        files::close_hidden(current, &self.incoming, &part.unix_state.hidden)?;
         part.regions.fully_locked.iter().for_each(|span| current.lock_fully(span.start, span.end));
         timers::finish(current, &part.timers)?;
         load::show_arguments(current, self.member.memory()?, part)?;

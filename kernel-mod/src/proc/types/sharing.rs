@@ -60,7 +60,8 @@ pub(crate) struct Sharing {
 }
 
 impl Sharing {
-    pub(crate) fn of(members: &[Member], copies_state: bool) -> Result<Self> {
+    /// `queued` has the identity of a file for each further reference from the tree's messages.
+    pub(crate) fn of(members: &[Member], queued: &[usize], copies_state: bool) -> Result<Self> {
         let mut this = Self::default();
         let open = || members.iter().flat_map(|it| &it.snapshot.outline.fds).map(|fd| &fd.file);
         let mappings = || members.iter().flat_map(|it| &it.snapshot.mappings);
@@ -76,8 +77,9 @@ impl Sharing {
             }
         }
         let threads = members.iter().flat_map(|it| &it.threads);
-        for (_, ring) in threads.flat_map(|(_, thread)| thread.registered_rings()) {
-            this.others.get_mut(ring).into_iter().for_each(|refs| *refs = refs.saturating_sub(1));
+        let rings = threads.flat_map(|(_, thread)| thread.registered_rings()).map(|(_, it)| it);
+        for other in rings.chain(queued.iter().copied()) {
+            this.others.get_mut(other).into_iter().for_each(|refs| *refs = refs.saturating_sub(1));
         }
         for member in members {
             for identity in member.snapshot.outline.fds.iter().map(|it| it.file.identity()) {

@@ -3,11 +3,19 @@
 use alloc::{sync::Arc, vec::Vec};
 
 use ckpt::object::process_state::Zombie;
-use kapi::{fd::file_ref::FileRef, fs::client, task::Task, Result};
+use kapi::{
+    fd::file_ref::FileRef,
+    fs::client,
+    task::{Fd, Task},
+    Result,
+};
 use netproto::{GlobalPid, Pid};
 use sched_migrate::eligible::Fact;
 
-use super::{copies::OpenFiles, process::ProcessSnapshot, sharing::Sharing, terminals::Terminals};
+use super::{
+    copies::OpenFiles, process::ProcessSnapshot, queues::Queues, sharing::Sharing,
+    terminals::Terminals,
+};
 use crate::job::address::JobAddress;
 
 /// One process of a tree, with its threads and its zombie children.
@@ -43,6 +51,7 @@ pub(crate) struct ProcessTree {
     /// The job's init, if the tree consists of all processes of the job.
     pub(crate) init: Option<Task>,
     pub(crate) sharing: Sharing,
+    pub(crate) queues: Queues,
     /// A descendant was forking, executing or exiting, so it is missing or incomplete.
     pub(crate) is_partial: bool,
     /// All threads were parked, so that they held no references and changed nothing.
@@ -101,6 +110,11 @@ impl ProcessTree {
     /// The process whose tree this is: the root, or the init if the whole job moves.
     pub(crate) fn scope(&self) -> Option<&Task> {
         self.init.as_ref().or(self.all.first().map(|root| &root.task))
+    }
+
+    /// The descriptors of all processes.
+    pub(crate) fn descriptors(&self) -> impl Iterator<Item = (&Member, &Fd)> {
+        self.all.iter().flat_map(|it| it.snapshot.outline.fds.iter().map(move |fd| (it, fd)))
     }
 
     /// Whether anything outside the tree uses an open file. While the tree runs, its own system

@@ -1,53 +1,124 @@
-//! Sockets. A Unix socket pair whose ends are both private to the tree is created anew, with its
-//! unread data. Any other socket stays on its node, and is used through a proxy.
+//! Sockets. A Unix socket pair whose open ends are private to the tree is created anew, with its
+//! unread messages. Any other socket stays on its node, and is used through a proxy.
+
+use alloc::vec::Vec;
 
 use ckpt::{
-    object::fd::{
-        socket::{End, Pair, PairEnd},
-        Earlier, FileKind,
+    object::{
+        fd::{
+            socket::{End, Pair, PairEnd},
+            unix::{Endpoint, Link, Socket},
+            Earlier, FileKind, Files,
+        },
+        unix_state::{Addition, Attributes, UnixState},
     },
     Bytes,
 };
 use kapi::{
+    alloc::collected,
     fd::file_ref::{self, FileRef},
-    net::socket_pair::{self, Settings},
+    net::socket_pair::{self, Settings, DEFAULT_OPTIONS},
     Errno, Result,
 };
-use sched_migrate::{eligible::Fact, table::Table};
+use netproto::Pid;
+use sched_migrate::{
+    eligible::{Fact, Object},
+    table::Table,
+};
 
-use crate::proc::{object::address, types::tree::ProcessTree};
+use super::{connection, unix, O_PATH};
+use crate::proc::{
+    object::address,
+    types::{
+        file::is_proxy,
+        tree::{Member, ProcessTree},
+    },
+};
 
-/// The ends of a pair that can be recreated, starting with `file`. While the tree runs, its system
-/// calls hold references too, so it is only checked that the tree has both ends.
-fn ends<'a>(
-    tree: &'a ProcessTree,
-    file: &'a FileRef,
-) -> Option<[(&'a FileRef, socket_pair::End); 2]> {
+/// An end of a pair, with its state.
+type Open<'a> = (&'a FileRef, socket_pair::End);
+
+/// The ends of a pair that can be recreated: `file`, and the other one unless it is closed.
+fn ends<'a>(tree: &'a ProcessTree, file: &'a FileRef) -> Option<(Open<'a>, Option<Open<'a>>)> {
     let viewer = &tree.all.first()?.task;
-    let own = file.pair_end(viewer).filter(|it| tree.sharing.has_descriptor(it.peer as usize))?;
-    let open = || {
-        tree.all.iter().flat_map(|it| it.snapshot.outline.fds.iter().map(move |fd| (it, &fd.file)))
+    let own = file.pair_end(viewer)?;
+    let other = match own.peer as usize {
+        0 => None,
+        peer if tree.sharing.has_descriptor(peer) => {
+            let peer = &tree.descriptors().find(|(_, it)| it.file.identity() == peer)?.1.file;
+            Some((peer, peer.pair_end(viewer).filter(|it| it.peer == file.identity() as u64)?))
+        }
+        _ => return None,
     };
-    let (_, peer) = open().find(|(_, it)| it.identity() as u64 == own.peer)?;
-    let other = peer.pair_end(viewer).filter(|it| it.peer == file.identity() as u64)?;
-    // The first process that has an end creates the pair, and becomes its `SO_PEERCRED`.
-    let identities = [file.identity(), peer.identity()];
-    let (first, _) = open().find(|(_, it)| identities.contains(&it.identity()))?;
-    let facts = &first.snapshot.outline.facts;
-    let is_in_tree = |pid| pid == 0 || tree.all.iter().any(|it| it.process.pid.0 == pid);
-    let can_move = |(file, end): &(&FileRef, socket_pair::End)| {
-        [end.creator, end.creator_uid, end.creator_gid]
-            == [first.process.pid.0, facts.euid, facts.egid]
-            && is_in_tree(end.settings.owner)
-            && (!tree.is_frozen || tree.sharing.is_private(file))
-    };
-    Some([(file, own), (peer, other)]).filter(|ends| ends.iter().all(can_move))
+    // The first process that has an end creates the pair.
+    let identities = [file.identity(), own.peer as usize];
+    let (first, _) = tree.descriptors().find(|(_, it)| identities.contains(&it.file.identity()))?;
+    let can_move = |it: &Open<'_>| can_move(tree, first, it);
+    (can_move(&(file, own)) && other.iter().all(can_move)).then_some(((file, own), other))
+}
+
+/// While the tree runs, its system calls hold references too, and its queues change.
+fn can_move(tree: &ProcessTree, first: &Member, (file, end): &Open<'_>) -> bool {
+    let is_in_tree = |pid| tree.all.iter().any(|it| it.process.pid.0 == pid);
+    let is_as_new =
+        Attributes { options: DEFAULT_OPTIONS, ..attributes(end) } == attributes_of_new(first);
+    // The target may have no process with the creator's PID, so the pair is better off at home.
+    let can_differ = tree.reader_version >= UnixState::CLUSTER_VERSION
+        && !tree.copies_state
+        && (!tree.is_at_home || is_in_tree(end.creator));
+    (is_as_new && end.peer != 0 || can_differ)
+        && !(end.has_idle_options && tree.is_automatic && tree.is_at_home)
+        && (end.settings.owner == 0 || is_in_tree(end.settings.owner))
+        && (!tree.is_frozen || tree.sharing.is_private(file) && tree.queues.can_carry(file, end))
+}
+
+fn attributes(end: &socket_pair::End) -> Attributes {
+    Attributes {
+        options: end.options,
+        mode: end.mode,
+        owner: (end.uid, end.gid),
+        creator: Pid(end.creator),
+        creator_ids: (end.creator_uid, end.creator_gid),
+        is_disconnected: end.is_disconnected,
+    }
+}
+
+fn attributes_of_new(creator: &Member) -> Attributes {
+    let facts = &creator.snapshot.outline.facts;
+    Attributes {
+        options: DEFAULT_OPTIONS,
+        mode: 0o777,
+        owner: (facts.fsuid, facts.fsgid),
+        creator: creator.process.pid,
+        creator_ids: (facts.euid, facts.egid),
+        is_disconnected: false,
+    }
 }
 
 /// Whether it is an end of a pair that can be recreated.
 #[inline(never)]
-pub(super) fn is_private_pair(tree: &ProcessTree, file: &FileRef) -> bool {
+pub(crate) fn is_private_pair(tree: &ProcessTree, file: &FileRef) -> bool {
     ends(tree, file).is_some()
+}
+
+/// Whether a frozen tree would leave the socket behind on a node other than the home.
+fn is_stranded(tree: &ProcessTree, file: &FileRef) -> bool {
+    tree.is_frozen
+        && !tree.is_at_home
+        && !is_proxy(file)
+        && !tree.address.as_ref().is_some_and(|it| it.has(file))
+        && !is_private_pair(tree, file)
+}
+
+/// Whether [`is_stranded`] holds for any. The cause may be a reference that is about to go.
+#[inline(never)]
+pub(crate) fn is_any_stranded(tree: &ProcessTree) -> bool {
+    tree.descriptors().filter(|_| !tree.is_at_home).any(|(_, fd)| {
+        let info = fd.file.info();
+        info.kind == file_ref::KIND_SOCKET
+            && info.flags & O_PATH == 0
+            && is_stranded(tree, &fd.file)
+    })
 }
 
 /// Why a socket keeps its tree from moving.
@@ -55,6 +126,7 @@ pub(super) fn is_private_pair(tree: &ProcessTree, file: &FileRef) -> bool {
 pub(super) fn blocker(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     match () {
         () if !file.describe().can_serve => Some(Fact::SocketFamily),
+        () if tree.is_automatic && is_stranded(tree, file) => Some(Fact::SocketStranded),
         () if !tree.address.as_ref().is_some_and(|it| it.has(file)) => None,
         () if tree.is_automatic => Some(Fact::AddressBalanced),
         () => address::blocker(tree, file),
@@ -84,17 +156,57 @@ impl Described {
         at: Earlier,
     ) -> Result<Option<FileKind>> {
         let is_socket = file.info().kind == file_ref::KIND_SOCKET;
-        let Some([own, other]) = is_socket.then(|| ends(tree, file)).flatten() else {
+        let Some(((_, own), other)) = is_socket.then(|| ends(tree, file)).flatten() else {
             return Ok(None);
         };
-        self.expect(other.0, at)?;
-        let mut ends = alloc::vec::Vec::new();
-        ends.try_reserve_exact(2)?;
-        for (file, end) in [own, other] {
-            ends.push(dump(tree, file, &end)?);
-        }
-        Ok(Some(FileKind::SocketPair(Pair { socket_type: own.1.settings.type_, ends })))
+        let (socket_type, end) = (own.settings.type_, dump(tree, file, &own)?);
+        let Some((peer, other)) = other else {
+            let [name, path, peer_name] = Default::default();
+            let ends =
+                collected([Ok(Endpoint { end, name, options: own.options, peer_pid: Pid(0) })])?;
+            let link = Link::Closed(peer_name);
+            return Ok(Some(FileKind::UnixSocket(Socket { socket_type, link, path, ends })));
+        };
+        self.expect(peer, at)?;
+        let ends = collected([Ok(end), dump(tree, peer, &other)])?;
+        Ok(Some(FileKind::SocketPair(Pair { socket_type, ends })))
     }
+}
+
+/// What the descriptions in the table of a process leave out.
+#[inline(never)]
+pub(crate) fn state(tree: &ProcessTree, member: &Member, table: &Files) -> Result<UnixState> {
+    if tree.reader_version < UnixState::CLUSTER_VERSION {
+        return Ok(UnixState::default());
+    }
+    let mut additions = Vec::new();
+    for (first, kind) in table.each() {
+        if !matches!(kind, FileKind::SocketPair(_) | FileKind::UnixSocket(_)) {
+            continue;
+        }
+        let file = member.snapshot.file_of(Object::Descriptor(first.fd)).ok_or(Errno::EIO)?;
+        let pair = ends(tree, file);
+        let peer = match pair {
+            Some((_, other)) => other.map(|(peer, _)| peer),
+            None => unix::peer(tree, file),
+        };
+        let is_pair = pair.is_some();
+        for (is_second, file) in
+            [(false, Some(file)), (true, peer.filter(|_| connection::has_second_end(kind)))]
+        {
+            let Some(file) = file else { continue };
+            let attributes = file.pair_end(&member.task).as_ref().map(attributes);
+            let attributes = attributes.filter(|it| is_pair && *it != attributes_of_new(member));
+            let passed = tree.queues.passed.get(file.identity()).into_iter().flatten();
+            let passed = collected(passed.copied().map(Ok))?;
+            if attributes.is_some() || !passed.is_empty() {
+                additions.try_reserve(1)?;
+                additions.push(Addition { group: first.group, is_second, attributes, passed });
+            }
+        }
+    }
+    let hidden = tree.queues.hidden.iter().filter(|it| it.holder == member.process.pid);
+    Ok(UnixState { hidden: collected(hidden.map(|it| Ok(it.fd)))?, additions })
 }
 
 pub(super) fn dump(tree: &ProcessTree, file: &FileRef, end: &socket_pair::End) -> Result<End> {
@@ -113,20 +225,6 @@ pub(super) fn dump(tree: &ProcessTree, file: &FileRef, end: &socket_pair::End) -
         signal: settings.signal,
         unread: Bytes::from(file.pair_unread(end)?),
     })
-}
-
-/// Creates both ends in the calling process.
-#[inline(never)]
-pub(crate) fn create(pair: &Pair) -> Result<[FileRef; 2]> {
-    let files = socket_pair::create(pair.socket_type)?;
-    // The data comes first, because a shutdown would refuse it and `O_ASYNC` would report it.
-    for (end, peer) in pair.ends.iter().zip(files.iter().rev()) {
-        end.messages().try_for_each(|message| peer.pair_send(message))?;
-    }
-    for (end, file) in pair.ends.iter().zip(&files) {
-        apply(file, pair.socket_type, end)?;
-    }
-    Ok(files)
 }
 
 pub(super) fn apply(file: &FileRef, socket_type: u32, end: &End) -> Result {

@@ -64,6 +64,7 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> Result<FileKind> {
     // The restore sends the unread datagrams to the socket's name.
     let is_reachable = is_pair || !path.is_empty() || file.unix_name()?.first() == Some(&0);
     require(is_reachable || info.end.unread_len == 0, Fact::HomeSocketBusy)?;
+    require(is_pair || info.end.passed == 0 || !holder.tree.is_frozen, Fact::HomeSocketBusy)?;
     // A restored process is in its Landlock sandbox before it gets its sockets.
     let is_sandboxed = holder.member.snapshot.outline.facts.sandboxed != 0;
     require(is_pair || !is_sandboxed, Fact::HomeSocket)?;
@@ -142,7 +143,8 @@ fn add_endpoint(holder: Holder<'_>, file: &FileRef, ends: &mut Vec<Endpoint>) ->
     if !holder.tree.is_frozen {
         end.unread_len = 0;
     }
-    require(!is_busy || !holder.tree.is_frozen, Fact::HomeSocketBusy)?;
+    let can_carry = !is_busy && holder.tree.queues.can_carry(file, &end);
+    require(can_carry || !holder.tree.is_frozen, Fact::HomeSocketBusy)?;
     // The user in `SO_PEERCRED` will be that of the process that recreates the socket.
     let facts = &holder.member.snapshot.outline.facts;
     let is_same_user = [end.creator_uid, end.creator_gid] == [facts.euid, facts.egid];

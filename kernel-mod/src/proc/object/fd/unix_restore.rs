@@ -7,76 +7,46 @@ use ckpt::object::fd::{
 use kapi::{
     fd::file_ref::FileRef,
     net::{socket_pair, unix},
-    task::{current::CurrentTask, Task},
+    task::current::CurrentTask,
     Errno, Result,
 };
-use netproto::Pid;
 
-use super::{socket, O_PATH};
+use super::{connection::Tree, socket, O_PATH};
 
 const S_IFDIR: u32 = 0o40_000;
 const S_IFSOCK: u32 = 0o140_000;
 
-/// Returns the socket, and the second end of a connection. `task_of` finds a process of the image.
-#[inline(never)]
-pub(crate) fn create(
-    current: &CurrentTask,
-    saved: &Socket,
-    task_of: &dyn Fn(Pid) -> Option<Task>,
-) -> Result<(FileRef, Option<FileRef>)> {
+/// Creates the two named ends of a socket that has or had a peer. See [`super::connection`].
+pub(super) fn create_pair(current: &CurrentTask, saved: &Socket) -> Result<[FileRef; 2]> {
     let own = saved.ends.first().ok_or(Errno::EINVAL)?;
-    let (file, second) = match &saved.link {
-        Link::Connection => {
-            let other = saved.ends.get(1).ok_or(Errno::EINVAL)?;
-            let [file, second] = create_pair(current, saved, own, &other.name)?;
-            send_unread(other, &file)?;
-            (file, Some(second))
-        }
-        Link::Closed(name) => {
-            let [file, _] = create_pair(current, saved, own, name)?;
-            (file, None)
-        }
-        _ => (create_single(current, saved, own)?, None),
+    let peer_name = match &saved.link {
+        Link::Closed(name) => name,
+        _ => &saved.ends.get(1).ok_or(Errno::EINVAL)?.name,
     };
-    // The data has come first, because a shutdown would refuse it.
-    for (it, file) in saved.ends.iter().zip([&file].into_iter().chain(&second)) {
-        socket::apply(file, saved.socket_type, &it.end)?;
-        file.unix_apply(it.options, task_of(it.peer_pid).as_ref())?;
-    }
-    Ok((file, second))
-}
-
-fn create_pair(
-    current: &CurrentTask,
-    saved: &Socket,
-    own: &Endpoint,
-    peer_name: &[u8],
-) -> Result<[FileRef; 2]> {
     let [file, peer] = socket_pair::create(saved.socket_type)?;
     match saved.socket_type {
         SOCK_DGRAM => bind(current, &file, saved, own)?,
         _ => file.unix_set_name(&own.name)?,
     }
-    peer.unix_set_name(peer_name)?;
-    send_unread(own, &peer).map(|()| [file, peer])
+    peer.unix_set_name(peer_name).map(|()| [file, peer])
 }
 
-fn create_single(current: &CurrentTask, saved: &Socket, own: &Endpoint) -> Result<FileRef> {
-    let file = unix::create(saved.socket_type)?;
+/// Creates any other socket.
+#[inline(never)]
+pub(crate) fn create(current: &CurrentTask, saved: &Socket, tree: &dyn Tree) -> Result<FileRef> {
+    let (own, file) = (saved.ends.first().ok_or(Errno::EINVAL)?, unix::create(saved.socket_type)?);
     bind(current, &file, saved, own)?;
     if let Link::Listener(backlog_max) = saved.link {
         file.unix_listen(backlog_max)?;
     }
+    // The data comes first, because a shutdown would refuse it.
     if !own.end.unread.is_empty() {
         let sender = unix::create(SOCK_DGRAM)?;
         connect(current, &sender, if saved.path.is_empty() { &own.name } else { &saved.path })?;
-        send_unread(own, &sender)?;
+        own.end.messages().try_for_each(|message| sender.pair_send(message, &[]))?;
     }
-    Ok(file)
-}
-
-fn send_unread(to: &Endpoint, from: &FileRef) -> Result {
-    to.end.messages().try_for_each(|message| from.pair_send(message))
+    socket::apply(&file, saved.socket_type, &own.end)?;
+    file.unix_apply(own.options, tree.task(own.peer_pid).as_ref()).map(|()| file)
 }
 
 fn bind(current: &CurrentTask, file: &FileRef, saved: &Socket, own: &Endpoint) -> Result {

@@ -29,6 +29,8 @@ pub(crate) struct Progress {
     pub(crate) has_terminals: bool,
     /// Its descriptors are in place, so later processes of the tree can share its open files.
     pub(crate) has_files: bool,
+    /// It has no further use for the descriptors of other processes.
+    pub(crate) has_taken_files: bool,
     /// Set once the system call lists of the freeze image are ready: the number of threads, other
     /// than the main one, that have yet to run theirs.
     pub(crate) unloaded: Option<usize>,
