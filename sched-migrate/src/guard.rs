@@ -12,6 +12,7 @@ pub mod displaced;
 pub mod files;
 mod memory_policy;
 mod own_state;
+mod pairs;
 pub mod paths;
 pub mod relatives;
 mod ring;
@@ -157,6 +158,8 @@ pub trait Caller {
     /// Whether this step would take a process out of its tree, although they share state with
     /// which neither could then move.
     fn splits_shared_state(&self, step: relatives::Detachment) -> bool;
+    /// Whether one of its descriptors is an end of a socket pair of this node that can still move.
+    fn is_socket_pair(&self, fd: u32) -> bool;
     /// Whether one of its descriptors is a proxy for a netlink socket.
     fn is_netlink_proxy(&self, fd: u32) -> bool;
     /// The magic number of the home's file system that has a file of holonfs, if the home tells it.
@@ -167,7 +170,7 @@ pub trait Caller {
     fn can_forward_socket(&self, family: u32, kind: u32, protocol: u32) -> bool;
     /// Whether it is confined or has namespaces of its own, so that it gets no new proxies.
     fn is_sandboxed(&self) -> bool;
-    /// Whether it has almost as many descriptors as a move can carry.
+    /// Whether it has almost as many descriptors as a move can carry, with those in flight.
     fn is_near_descriptor_limit(&self) -> bool;
     /// The same for the processes or the threads of its tree.
     fn is_near_task_limit(&self) -> bool;
@@ -217,6 +220,7 @@ pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
     match verdict {
         Verdict::Local => own_state::check_descriptors(call, caller)
             .or_else(|| sigio::check_owner(call, args, caller))
+            .or_else(|| pairs::check(call, args, caller))
             .unwrap_or(verdict),
         _ => verdict,
     }

@@ -1,9 +1,10 @@
 """Cases for sockets that a process takes along, or creates away from home. Usage as for
 files/cases.py."""
+import os
 import sys
 
 from runner import case, main
-from stage import IS_DEBUG, Actor, Stage, eventually, sh
+from stage import IS_DEBUG, Actor, Stage, eventually, process, sh
 
 HELPERS = """
 import select, threading, time
@@ -156,11 +157,14 @@ def messages_name_their_sender(s: Stage) -> None:
           (ids, ids, 59998, ids, ids))
     for wrong in ("os.getpid(), 0, 1000", "os.getpid(), 1000, 0", "1, 1000, 1000"):
         s.far(f"a.sendmsg([b'.'], claiming({wrong}))", "EPERM")
+    if not s.is_spread:
+        return
     # This pair stays on a node that is not the home.
-    s.far("a, b = socketpair(); b.setsockopt(SOL_SOCKET, SO_PASSCRED, 1)")
-    s.tour("node1")
-    s.far("is_proxy(a), a.send(b'.'), sender(b)[1:]", (s.is_spread, 1, ids[1:]))
-    s.tour("node2")
+    actor = unbalanced("node2")
+    actor(HELPERS + "a, b = socketpair(); b.setsockopt(SOL_SOCKET, SO_PASSCRED, 1)")
+    actor.move("node1")
+    actor("is_proxy(a), a.send(b'.'), sender(b)[1:]", (True, 1, ids[1:]))
+    actor.end()
 
 
 @case
@@ -538,11 +542,42 @@ def pairs_move_with_the_tree(s: Stage) -> None:
     s.far("packets[1].recv(9)", "EAGAIN")
     s.far("packets[1].send(b'.'), signal.sigwait([signal.SIGIO]) == signal.SIGIO", (1, True))
     s.far("parent.send(b'\\7'), os.waitpid(child, 0)[1] >> 8", (1, 7))
-    # A pair with a descriptor in flight stays on its node, and works from here.
-    s.far("is_proxy(carrier[1]), os.close(*recv_fds(carrier[1], 1, 1)[1])", (s.is_spread, None))
+    s.far("is_proxy(carrier[1]), os.close(*recv_fds(carrier[1], 1, 1)[1])", (False, None))
     s.far("fcntl.fcntl(packets[0], fcntl.F_SETFL, 0)", 0)
     s.far("for end in stream + packets + grams + carrier: end.close()")
     s.tour("node2")
+
+
+@case
+def pairs_never_stay_behind(s: Stage) -> None:
+    """They are created away from home, and the return is one that a call needs."""
+    begin(s)
+    for actor in (s.home, s.far):
+        actor(f"sys.path.append({os.path.dirname(os.path.abspath(__file__))!r})")
+        actor("import pair_states")
+    expected = s.home.ask("pair_states.observe(pair_states.begin())")
+    assert isinstance(expected, list), expected
+    s.far("states = pair_states.begin(); open_fds = os.listdir('/proc/self/fd')")
+    assert not s.is_spread or process(s.far.mark)["node"] == "node2", "it has gone home"
+    s.tour("node3")
+    s.far("os.close(os.memfd_create('home'))")
+    s.comes_back(s.far)
+    s.far("os.listdir('/proc/self/fd') == open_fds", True)
+    seen = s.far.ask("pair_states.observe(states)")
+    assert seen == expected, f"{seen}, not {expected}"
+
+
+@case
+def pairs_that_cannot_move_are_at_home(s: Stage) -> None:
+    begin(s)
+    for change in ("b.setsockopt(SOL_SOCKET, SO_PASSCRED, 1)",
+                   "fcntl.fcntl(b, 15, struct.pack('ii', 0, os.getpid()))",
+                   "it = pin(); send_fds(a, [b'.'], [it.fileno()]); it.close()"):
+        s.far(f"a, b = socketpair(); {change}")
+        s.far("is_proxy(a), is_proxy(b)", (False, False))
+        s.comes_back(s.far)
+        s.far("is_proxy(a), a.send(b'.'), b.recv(1)", (s.is_spread, 1, b"."))
+        s.far("a.close(); b.close()")
 
 
 @case

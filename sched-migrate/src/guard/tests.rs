@@ -33,6 +33,7 @@ pub(super) const LOG: u64 = 2;
 pub(super) const FILE: u64 = 3;
 pub(super) const LOCAL_PIPE: u64 = 4;
 pub(super) const NETLINK: u64 = 5;
+pub(super) const PAIR: u64 = 54;
 pub(super) const SIGNALLING: u64 = 55;
 pub(super) const DIRECTORY: u64 = 56;
 
@@ -82,6 +83,10 @@ impl Caller for Fake<'_> {
 
     fn splits_shared_state(&self, _step: relatives::Detachment) -> bool {
         self.is_full
+    }
+
+    fn is_socket_pair(&self, fd: u32) -> bool {
+        u64::from(fd) == PAIR
     }
 
     fn is_netlink_proxy(&self, fd: u32) -> bool {

@@ -98,6 +98,13 @@ impl Caller for Guest<'_> {
         super::daemons::splits_shared_state(self.pid(), step).unwrap_or(false)
     }
 
+    fn is_socket_pair(&self, fd: u32) -> bool {
+        let (Ok(file), Ok(task)) = (FileRef::of_fd(fd as i32), Task::current()) else {
+            return false;
+        };
+        file.pair_end(&task).is_some()
+    }
+
     fn is_netlink_proxy(&self, fd: u32) -> bool {
         self.0.is_netlink_proxy(fd)
     }
@@ -119,7 +126,7 @@ impl Caller for Guest<'_> {
     }
 
     fn is_near_descriptor_limit(&self) -> bool {
-        self.0.descriptors() >= near(FDS_MAX)
+        self.0.descriptors() + kapi::net::socket_pair::passed_by_user() >= near(FDS_MAX)
     }
 
     fn is_near_task_limit(&self) -> bool {

@@ -1,0 +1,117 @@
+//! The calls that would keep a socket pair from moving. It would then stay behind at the next
+//! return, and a process at home would be left with a proxy whose calls nobody guards.
+
+use super::{calls::Call, int, Caller, Cause, FileClass, Verdict};
+
+const MSG_OOB: u64 = 1;
+/// The size of a `struct mmsghdr`, and the most of them that a call uses.
+const MESSAGE_LEN: u64 = 64;
+const MESSAGES_MAX: u32 = 1024;
+
+/// The verdict if a balanced process makes such a call on a pair of this node.
+pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<Verdict> {
+    use Call::*;
+    let fd = int(args[0]);
+    let applies = matches!(
+        call,
+        setsockopt | sendto | sendmsg | sendmmsg | connect | fcntl | ioctl | fsetxattr
+    );
+    let pins = applies
+        && caller.is_balanced()
+        && caller.file(fd) == FileClass::Local
+        && !stays_movable(call, args, caller)
+        && caller.is_socket_pair(fd);
+    pins.then_some(Verdict::PreferHome(Cause::Pins))
+}
+
+fn stays_movable(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {
+    const SOL_SOCKET: u32 = 1;
+    const F_SETOWN: u32 = 8;
+    const F_SETOWN_EX: u32 = 15;
+    const FIOSETOWN: u32 = 0x8901;
+    const SIOCSPGRP: u32 = 0x8902;
+    let [_, second, third, ..] = args.map(int);
+    let is_plain = |header| is_plain_message(header, caller).unwrap_or(true);
+    match call {
+        // `SO_REUSEADDR`, `SO_KEEPALIVE`, and the options for buffer sizes and timeouts.
+        Call::setsockopt => {
+            second != SOL_SOCKET || matches!(third, 2 | 7..=9 | 20 | 21 | 32 | 33 | 66 | 67 | 72)
+        }
+        Call::sendto => args[3] & MSG_OOB == 0 && args[4] == 0,
+        Call::sendmsg => args[2] & MSG_OOB == 0 && is_plain(args[1]),
+        Call::sendmmsg => {
+            let offsets = (0..u64::from(third.min(MESSAGES_MAX))).map(|it| it * MESSAGE_LEN);
+            args[3] & MSG_OOB == 0 && offsets.map(|it| args[1].wrapping_add(it)).all(is_plain)
+        }
+        // A thread or a group cannot be made the owner again, and another process may leave.
+        Call::fcntl if second == F_SETOWN => third == 0 || third == caller.pid(),
+        Call::fcntl => second != F_SETOWN_EX,
+        Call::ioctl => !matches!(second, FIOSETOWN | SIOCSPGRP),
+        _ => false,
+    }
+}
+
+/// Whether a `struct msghdr` has no address, which this node would look up among its own sockets,
+/// and passes no more descriptors than a move can carry.
+fn is_plain_message(header: u64, caller: &dyn Caller) -> Option<bool> {
+    const CONTROL_LEN_OFFSET: u64 = 40;
+    let has_control = caller.word(header.checked_add(CONTROL_LEN_OFFSET)?)? != 0;
+    Some(caller.word(header)? == 0 && !(has_control && caller.is_near_descriptor_limit()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{
+        check,
+        tests::{syscall, Fake, LOCAL_PIPE, MOVED, PAIR},
+    };
+    use super::*;
+
+    /// Two headers: at 0 one with control data, and at 64 one with an address.
+    fn headers() -> [u8; 128] {
+        let mut memory = [0; 128];
+        (memory[40], memory[64]) = (24, 1);
+        memory
+    }
+
+    #[test]
+    fn state_that_does_not_move_is_created_at_home() {
+        let calls: [(&str, [u64; 4]); 11] = [
+            ("setsockopt", [1, 16, 0, 0]),
+            ("sendto", [0, 1, MSG_OOB, 0]),
+            ("sendto", [0, 1, 0, 8]),
+            ("sendmsg", [0, MSG_OOB, 0, 0]),
+            ("sendmsg", [64, 0, 0, 0]),
+            ("sendmmsg", [0, 2, 0, 0]),
+            ("connect", [0, 16, 0, 0]),
+            ("fcntl", [8, 21, 0, 0]),
+            ("fcntl", [8, (-20i64).cast_unsigned(), 0, 0]),
+            ("fcntl", [15, 0, 0, 0]),
+            ("fsetxattr", [0, 0, 0, 0]),
+        ];
+        let caller = Fake { memory: &headers(), ..MOVED };
+        for (name, [a, b, c, d]) in calls {
+            let on = |fd| syscall(name, &[fd, a, b, c, d]);
+            assert_eq!(check(&on(PAIR), &caller), Verdict::PreferHome(Cause::Pins), "{name}");
+            assert_eq!(check(&on(PAIR), &Fake { is_balanced: false, ..caller }), Verdict::Local);
+            assert!(name == "fcntl" || check(&on(LOCAL_PIPE), &caller) == Verdict::Local, "{name}");
+        }
+    }
+
+    #[test]
+    fn descriptors_are_passed_in_place_while_a_move_can_carry_them() {
+        let caller = Fake { memory: &headers(), ..MOVED };
+        let calls: [(&str, &[u64]); 5] = [
+            ("sendmsg", &[PAIR, 0]),
+            ("sendmmsg", &[PAIR, 0, 1]),
+            ("sendto", &[PAIR, 0, 1]),
+            ("setsockopt", &[PAIR, 1, 7]),
+            ("fcntl", &[PAIR, 8, 20]),
+        ];
+        for (name, args) in calls {
+            assert_eq!(check(&syscall(name, args), &caller), Verdict::Local, "{name}");
+        }
+        let full = Fake { is_full: true, ..caller };
+        assert_eq!(check(&syscall("sendmsg", &[PAIR, 0]), &full), Verdict::PreferHome(Cause::Pins));
+    }
+}
