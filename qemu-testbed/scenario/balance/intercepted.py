@@ -132,6 +132,11 @@ def ring_threads() -> None:
         ends_on(node, actor, f"other('ring.run({NOP})'), plain.run({NOP})", (0, 0))
         actor(f"other({limits % 0!r}), ring.register({REGISTER_EVENTFD}, b'', 1)[0]", (3, -1))
         actor("ctypes.get_errno()", errno.EEXIST)
+    # Nobody can use a ring whose issuer has exited.
+    actor(f"import threading; made = threading.Thread(target=perform, "
+          f"args=['unusable = Ring({SINGLE_ISSUER})']); made.start(); made.join()")
+    actor.move("node2")
+    actor(f"unusable.run({NOP})", "EEXIST")
     actor(f"plain.register({REGISTER_EVENTFD}, struct.pack('I', os.eventfd(0)), 1)[0]", 0)
     assert_refused(actor, actor.ask("os.getpid()"), "kernel.io_uring_disabled=2")
     actor.end()

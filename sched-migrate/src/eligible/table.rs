@@ -140,10 +140,10 @@ reasons! {
             has more than 16 MiB of queues."
             "Start it with the sysctl kernel.io_uring_disabled=2, under which most programs use \
             ordinary system calls.";
-        IoUringThread: Move "is an io_uring instance whose polling thread or single issuer has \
-            exited or belongs to another process."
-            "Move a common ancestor of both, or start it with UV_USE_IO_URING=0 (Node.js, Julia) \
-            or the sysctl kernel.io_uring_disabled=2.";
+        IoUringThread: Move "is an io_uring instance whose polling thread has exited, or whose \
+            polling thread or single issuer belongs to another process."
+            "Start it with UV_USE_IO_URING=0 (Node.js, Julia) or the sysctl \
+            kernel.io_uring_disabled=2.";
         IoUringRelease: Move "is a kind of io_uring instance that a node with an older release \
             cannot recreate."
             "Upgrade all nodes, or start it with UV_USE_IO_URING=0 (Node.js, Julia) or the sysctl \

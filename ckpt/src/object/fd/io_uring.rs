@@ -26,6 +26,10 @@ const R_DISABLED: u32 = 0x40;
 const SINGLE_ISSUER: u32 = 0x1000;
 /// Among the encoded setup flags: [`Settings`] follow. Release 0.3.0 refuses this unknown flag.
 const HAS_SETTINGS: u32 = 1 << 31;
+/// The first cluster version that restores more than [`IoUring::is_basic`] instances.
+pub const CLUSTER_VERSION: u32 = 11;
+/// The issuer of an instance that no thread can use any more.
+pub const NO_ISSUER: u32 = u32::MAX;
 /// How many instances a thread can register.
 const REGISTERED_MAX: usize = 16;
 
@@ -40,7 +44,7 @@ pub struct Settings {
     pub poll_idle_ms: u32,
     /// With `IORING_SETUP_SQ_AFF`, the CPU of that thread.
     pub poll_cpu: u32,
-    /// The only thread that may submit requests, or 0.
+    /// The only thread that may submit requests, [`NO_ISSUER`], or 0 if any may.
     pub issuer: u32,
     /// Its timeouts for waiting are on `CLOCK_BOOTTIME`.
     pub uses_boot_time: bool,

@@ -70,8 +70,9 @@ impl CurrentTask {
     }
 
     /// Makes a thread of this process the single issuer of a disabled instance, if that is to have
-    /// one. Fails if its polling thread is gone.
-    pub fn set_ring_issuer(&self, ring: &FileRef, thread: u32) -> Result {
+    /// one. `None` stands for a thread that has exited. Fails if its polling thread is gone.
+    pub fn set_ring_issuer(&self, ring: &FileRef, thread: Option<u32>) -> Result {
+        let thread = thread.unwrap_or(0);
         // SAFETY: a live file, in a task's own context.
         Errno::check(unsafe { raw::kpi_ring_set_issuer(ring.as_raw(), thread) }).map(drop)
     }

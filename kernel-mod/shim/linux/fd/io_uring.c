@@ -6,6 +6,7 @@
 #include <linux/file.h>
 #include <linux/fs.h>
 #include <linux/io_uring_types.h>
+#include <linux/kthread.h>
 #include <linux/magic.h>
 #include <linux/mman.h>
 #include <linux/nospec.h>
@@ -317,25 +318,45 @@ int kpi_ring_adopt_poller(struct kpi_file *f, s32 nice)
 	return rc;
 }
 
+static int ring_never_runs(void *unused)
+{
+	return 0;
+}
+
+/* A reference to a thread of the calling process, or for the ID 0 to a task that is exiting. */
+static struct task_struct *ring_issuer_get(u32 tid)
+{
+	struct task_struct *thread;
+
+	if (!tid) {
+		thread = kthread_create(ring_never_runs, NULL, "holon-issuer");
+		if (!IS_ERR(thread))
+			kthread_stop(get_task_struct(thread));
+		return thread;
+	}
+	guard(rcu)();
+	thread = pid_task(find_vpid(tid), PIDTYPE_PID);
+	if (!thread || !same_thread_group(thread, current) || (thread->flags & PF_IO_WORKER))
+		return ERR_PTR(-EINVAL);
+	return get_task_struct(thread);
+}
+
 int kpi_ring_set_issuer(struct kpi_file *f, u32 tid)
 {
 	struct io_ring_ctx *ctx = ring_of(f);
 	struct task_struct *thread;
 
-	if (!ctx)
+	if (!ctx || ctx->submitter_task)
 		return -EINVAL;
-	guard(mutex)(&ctx->uring_lock);
-	guard(rcu)();
-	if (ctx->sq_data && !ring_find_poller(ctx, current))
-		return -EOWNERDEAD;
+	scoped_guard(rcu)
+		if (ctx->sq_data && !ring_find_poller(ctx, current))
+			return -EOWNERDEAD;
 	if (!(ctx->flags & IORING_SETUP_SINGLE_ISSUER))
 		return 0;
-	thread = pid_task(find_vpid(tid), PIDTYPE_PID);
-	if (!thread || !same_thread_group(thread, current) || (thread->flags & PF_IO_WORKER) ||
-	    ctx->submitter_task)
-		return -EINVAL;
-	WRITE_ONCE(ctx->submitter_task, get_task_struct(thread));
-	return 0;
+	thread = ring_issuer_get(tid);
+	if (!IS_ERR(thread))
+		WRITE_ONCE(ctx->submitter_task, thread);
+	return PTR_ERR_OR_ZERO(thread);
 }
 
 void kpi_ring_enable(struct kpi_file *f)

@@ -155,7 +155,7 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
         }
         let holder = Holder { member, tree };
         if kernel_file::must_stay(holder, &fd.file, &info)
-            || own_memory::must_stay(holder, &fd.file, &info)
+            || own_memory::must_stay(holder, fd, &info)
         {
             obstacles.add(Fact::NodeLocalFile.about(Object::Descriptor(fd.fd)));
         }

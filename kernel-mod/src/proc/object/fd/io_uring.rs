@@ -10,7 +10,7 @@ use ckpt::{
     limits::SHARED_LEN_MAX,
     object::{
         fd::{
-            io_uring::{IoUring, Settings, KNOWN_FLAGS, SQPOLL},
+            io_uring::{IoUring, Settings, CLUSTER_VERSION, KNOWN_FLAGS, NO_ISSUER, SQPOLL},
             FileKind, Files,
         },
         vma::{Vma, VmaKind},
@@ -24,7 +24,7 @@ use kapi::{
     task::{current::CurrentTask, syscall_guard::Hooked, Fd, Mapping},
     Errno, Result,
 };
-use netproto::{release, JobId};
+use netproto::JobId;
 use sched_migrate::{eligible::Fact, table::Table};
 
 use super::{is_named, Holder, ObjectKind, Refusal};
@@ -72,24 +72,35 @@ fn describe(holder: Holder<'_>, file: &FileRef) -> core::result::Result<FileKind
         sq_head: ring.sq_head,
         cq_tail: ring.cq_tail,
         memory: Bytes::from(memory),
-        settings: settings(holder.member, file, &ring)?,
+        settings: settings(holder, file, &ring)?,
     };
-    if !described.is_basic() && holder.tree.reader_version < release::VERSION {
+    if !described.is_basic() && holder.tree.reader_version < CLUSTER_VERSION {
         return Err(Refusal::Blocked(Fact::IoUringRelease));
     }
     Ok(FileKind::IoUring(described))
 }
 
 fn settings(
-    member: &Member,
+    Holder { member, tree }: Holder<'_>,
     file: &FileRef,
     ring: &Ring,
 ) -> core::result::Result<Settings, Refusal> {
     const FOREIGN: Refusal = Refusal::Blocked(Fact::IoUringThread);
     let threads = || member.threads.iter();
-    let issuer = match ring.issuer as usize {
-        0 => 0,
-        issuer => threads().find(|(_, it)| it.identity() == issuer).ok_or(FOREIGN)?.0 .0,
+    let issuer_in = |process: &Member| {
+        let found = process.threads.iter().find(|(_, it)| it.identity() as u64 == ring.issuer);
+        found.map(|(id, _)| id.0)
+    };
+    let has_it = |it: &Member| {
+        it.snapshot.outline.fds.iter().any(|fd| fd.file.identity() == file.identity())
+    };
+    let issuer = match issuer_in(member) {
+        _ if ring.issuer == 0 => 0,
+        Some(id) => id,
+        None if tree.all.iter().any(|it| issuer_in(it).is_some() && has_it(it)) => {
+            return Err(FOREIGN)
+        }
+        None => NO_ISSUER,
     };
     let poll_cpu = match ring.flags & SQPOLL != 0 && !ring.lacks_poller {
         true => member.task.poller_cpu(file).ok_or(FOREIGN)?,
@@ -182,7 +193,7 @@ pub(crate) fn fill(
 pub(crate) fn finish(current: &CurrentTask, files: &Files, disabled: &mut Vec<FileRef>) -> Result {
     for (fd, ring) in files.rings().filter(|(_, it)| it.is_enabled_late()) {
         let file = FileRef::of_fd(fd as i32)?;
-        current.set_ring_issuer(&file, ring.settings.issuer)?;
+        current.set_ring_issuer(&file, Some(ring.settings.issuer).filter(|it| *it != NO_ISSUER))?;
         disabled.try_reserve(1)?;
         disabled.push(file);
     }

@@ -7,10 +7,13 @@
 use kapi::{
     fd::file_ref::{FileInfo, FileRef},
     fs::sysview,
+    task::Fd,
 };
-use netproto::release;
 
 use super::{path, Holder};
+
+/// The first cluster version that opens such a file again.
+const FIRST_VERSION: u32 = 11;
 
 /// The process whose memory a path names.
 pub(super) fn owner(path: &[u8]) -> Option<u32> {
@@ -30,15 +33,13 @@ pub(super) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
 
 /// Whether it is such a file, and the target could not open the same memory for all its users.
 #[inline(never)]
-pub(super) fn must_stay(
-    Holder { member, tree }: Holder<'_>,
-    file: &FileRef,
-    info: &FileInfo,
-) -> bool {
-    owner_of(file, info).is_some_and(|pid| {
+pub(super) fn must_stay(Holder { member, tree }: Holder<'_>, fd: &Fd, info: &FileInfo) -> bool {
+    owner_of(&fd.file, info).is_some_and(|pid| {
         pid != member.process.pid.0
-            || !sysview::is_memory_of(file, &member.task)
-            || tree.is_used_outside(file)
-            || tree.reader_version < release::VERSION
+            || !sysview::is_memory_of(&fd.file, &member.task)
+            || tree.is_used_outside(&fd.file)
+            || tree.reader_version < FIRST_VERSION
+            // After an exec on another node, the process could not return.
+            || tree.is_automatic && !tree.returns_home && !fd.cloexec
     })
 }
