@@ -21,7 +21,10 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<
         && caller.file(fd) == FileClass::Local
         && !stays_movable(call, args, caller)
         && caller.is_socket_pair(fd);
-    pins.then_some(Verdict::PreferHome(Cause::Pins))
+    if pins {
+        return Some(Verdict::PreferHome(Cause::Pins));
+    }
+    None
 }
 
 fn stays_movable(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {

@@ -103,6 +103,7 @@ fn recounted(
         // An earlier attempt may still hold the mappings of a process that has exited, and the
         // other node of an earlier move may still be closing files, of which this one is not told.
         drop(members);
+        socket::collect_garbage();
         address_space::wait_for_dropped(Duration::from_nanos(timing().stop.as_ns()));
         freezer.pause(RECOUNT_PAUSE * net::timescale());
         members = freeze_and_snapshot(outgoing, freezer)?;

@@ -176,8 +176,10 @@ impl<'a> Search<'a> {
         let index = (0..).zip(&outline.fds).take_while(|(number, it)| it.fd == *number).count();
         let (fd, locks) = (index as u32, task.locks(&file));
         self.places.insert(file.identity(), Source { member, fd })?;
-        outline.locks.try_reserve(1)?;
-        outline.locks.extend((!locks.is_empty()).then_some((Object::Descriptor(fd), locks)));
+        if !locks.is_empty() {
+            outline.locks.try_reserve(1)?;
+            outline.locks.push((Object::Descriptor(fd), locks));
+        }
         outline.fds.try_reserve(1)?;
         outline.fds.insert(index, Fd { fd, cloexec: true, file });
         queues.hidden.try_reserve(1)?;

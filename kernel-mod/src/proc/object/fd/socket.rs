@@ -7,7 +7,7 @@ use ckpt::{
     object::{
         fd::{
             socket::{End, Pair, PairEnd},
-            unix::{Endpoint, Link, Socket},
+            unix::{Endpoint, Link, Socket, SOCK_DGRAM},
             Earlier, FileKind, Files,
         },
         unix_state::{Addition, Attributes, UnixState},
@@ -119,6 +119,13 @@ pub(crate) fn is_any_stranded(tree: &ProcessTree) -> bool {
             && info.flags & O_PATH == 0
             && is_stranded(tree, &fd.file)
     })
+}
+
+/// Makes the kernel close the sockets that only each other's messages refer to. One of these may be
+/// the peer of a stranded socket. The close of any Unix socket starts that search.
+#[inline(never)]
+pub(crate) fn collect_garbage() {
+    socket_pair::create(SOCK_DGRAM).into_iter().flatten().for_each(FileRef::pair_close);
 }
 
 /// Why a socket keeps its tree from moving.
