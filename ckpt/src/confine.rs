@@ -109,6 +109,8 @@ impl Rights {
             regions: _,
             memory_policies: _,
             ptracer: _,
+            // These change only the arguments of its own calls.
+            former_addresses: _,
             threads,
             files,
             change,

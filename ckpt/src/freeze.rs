@@ -10,6 +10,7 @@ use crate::object::audit;
 use crate::object::change::Change;
 use crate::object::contents::Contents;
 use crate::object::fd::Files;
+use crate::object::former_addresses::FormerAddresses;
 use crate::object::hot_pages::HotPages;
 use crate::object::locks::Locks;
 use crate::object::memory_policy::MemoryPolicies;
@@ -114,6 +115,8 @@ pub struct FreezeImage {
     pub hot_pages: HotPages,
     /// Who may trace the process.
     pub ptracer: Ptracer,
+    /// The addresses that stand for those of the job's next home.
+    pub former_addresses: FormerAddresses,
 }
 
 impl FreezeImage {
@@ -145,6 +148,9 @@ impl FreezeImage {
         if self.ptracer != Ptracer::default() {
             part.put(&self.ptracer)?;
         }
+        if !self.former_addresses.0.is_empty() {
+            part.put(&self.former_addresses)?;
+        }
         part.finish()
     }
 
@@ -168,10 +174,12 @@ impl FreezeImage {
             unix_state: part.take()?.unwrap_or_default(),
             hot_pages: HotPages::default(),
             ptracer: Ptracer::default(),
+            former_addresses: FormerAddresses::default(),
         };
         audit::take(&mut part, this.threads.0.iter_mut().map(|it| &mut it.attributes))?;
         this.hot_pages = part.take()?.unwrap_or_default();
         this.ptracer = part.take()?.unwrap_or_default();
+        this.former_addresses = part.take()?.unwrap_or_default();
         part.finish()?;
         Ok(this)
     }

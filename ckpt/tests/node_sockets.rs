@@ -1,11 +1,15 @@
 //! The sockets that a job has in the node's network.
 
-use std::net::{IpAddr, Ipv4Addr};
+mod common;
+
+use std::net::IpAddr;
 
 use ckpt::image::{Reader, Record, Writer};
 use ckpt::object::fd::inet::{Inet, Role, STATE_LEN};
 use ckpt::object::fd::node_socket::{Connection, End, Holder, NodeSocket, Place, Set, Source};
 use ckpt::object::fd::{Fd, FileKind, Files};
+use ckpt::FreezeImage;
+use holon_simkit::Rng;
 
 // The offsets in `struct kpi_inet`.
 const LOCAL: usize = 0;
@@ -67,7 +71,8 @@ fn only_the_addresses_of_the_old_home_are_replaced() {
     let [old, new, other] = [1, 2, 3].map(|it| u32::from_le_bytes([10, 0, 0, it]));
     let moved = |local, peer, fields: &[(usize, u32)]| {
         let it = socket([5000, 6000], &[&[(LOCAL, local), (PEER, peer)], fields].concat(), "", "");
-        let state = it.state_on_node(|_| IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2))).expect("memory");
+        let replace = |it: IpAddr| if it.is_loopback() { it } else { [10, 0, 0, 2].into() };
+        let state = it.state_on_node(replace).expect("memory");
         [LOCAL, PEER].map(|at| u32::from_le_bytes(*state[at..].first_chunk().expect("an address")))
     };
     assert_eq!(moved(old, old, &[]), [new, new]);
@@ -77,6 +82,16 @@ fn only_the_addresses_of_the_old_home_are_replaced() {
     assert_eq!(moved(old, old, &[UDP]), [0, new]);
     assert_eq!(moved(old, other, &[UDP, BOUND]), [new, other]);
     assert_eq!(moved(0, old, &[UDP]), [0, old]);
+}
+
+#[test]
+fn an_image_has_each_former_address_once() {
+    let mut image = common::freeze_image(&mut Rng::new(1));
+    for address in ["10.0.0.1", "127.0.0.1", "::", "fd00::1", "10.0.0.1"] {
+        image.former_addresses.add(address.parse().expect("an address")).expect("memory");
+    }
+    assert_eq!(format!("{:?}", image.former_addresses.0), "[10.0.0.1, fd00::1]");
+    assert_eq!(FreezeImage::decode(&image.encode().expect("encodes")), Ok(image));
 }
 
 fn encoded(set: Set) -> Option<(Files, Vec<u8>)> {

@@ -145,6 +145,15 @@ void kpi_inet_reset_on_close(void);
 bool kpi_inet_has_address(struct task_struct *task, const u8 *address);
 bool kpi_inet_address_beside(struct task_struct *task, u8 *address);
 
+/* An address that a job has used on a former home, and the one that stands for it here. */
+struct kpi_former_address {
+	u8 former[16], present[16];
+};
+
+/* In net/inet_former.c. The first concerns the caller's job. */
+int kpi_former_set(const struct kpi_former_address *all, u32 count);
+bool kpi_former_get(struct task_struct *task, u32 index, u8 *address);
+
 /* What kpi_inet_finish() has to set, besides the socket's state. */
 struct kpi_inet_later {
 	u8 deferral;

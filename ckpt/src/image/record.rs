@@ -92,6 +92,8 @@ pub enum Kind {
     HotPages,
     /// The process that may trace this one.
     Ptracer,
+    /// The addresses of a job's former homes.
+    FormerAddresses,
 }
 
 impl Kind {
@@ -129,6 +131,7 @@ impl Kind {
             Self::Audit => OPTIONAL | 0x0025,
             Self::HotPages => OPTIONAL | 0x0026,
             Self::Ptracer => OPTIONAL | 0x0027,
+            Self::FormerAddresses => OPTIONAL | 0x0028,
         }
     }
 }

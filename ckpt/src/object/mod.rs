@@ -9,6 +9,7 @@ pub mod creds;
 pub mod exec;
 pub mod fd;
 pub mod file_pages;
+pub mod former_addresses;
 pub mod fs;
 pub mod hot_pages;
 pub mod locks;

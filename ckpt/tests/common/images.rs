@@ -95,6 +95,7 @@ pub fn freeze_image(rng: &mut Rng) -> FreezeImage {
         unix_state: Default::default(),
         hot_pages: Default::default(),
         ptracer: Default::default(),
+        former_addresses: Default::default(),
         signals: signals(rng),
         threads: Threads((0..=rng.below_u32(2)).map(|id| thread(rng, id)).collect()),
         timers: Timers { interval: [(); 3].map(|()| setting(rng)), posix: some(rng, timer) },

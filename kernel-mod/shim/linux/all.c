@@ -101,6 +101,7 @@
 #include "net/address_strays.c"
 #include "net/inet_datagrams.c"
 #include "net/inet_dump.c"
+#include "net/inet_former.c"
 #include "net/inet_listener.c"
 #include "net/inet_node_dump.c"
 #include "net/inet_node_restore.c"

@@ -201,7 +201,8 @@ def read(fd):
         return os.pread(fd, 1, 0) != b''
     except OSError as error:
         return errno.errorcode[error.errno]
-listener = create_server(('10.78.0.1', 0))
+first_home = gethostbyname('node1')
+other, listener = create_server((first_home, 0)), create_server(('10.78.0.1', 0))
 client, server = create_connection(listener.getsockname()), listener.accept()[0]
 if not (child := os.fork()):
     os._exit(0)
@@ -215,8 +216,13 @@ for step, first in ('away', 'ENODEV'), ('back', True):
     signal.sigwait([signal.SIGUSR1])
     found = list(map(read, files))
     assert found == [first, first, True, True, True, True, 'ESRCH'], found
-    assert listener.getsockname()[0] == '127.206.0.1'
+    assert listener.getsockname()[0] == ('127.206.0.1' if step == 'away' else '10.78.0.1')
     assert client.send(b'x') and server.recv(9) == b'x'
+    with create_connection(('10.78.0.1', listener.getsockname()[1])) as late:
+        assert listener.accept()[1] == late.getsockname()
+    assert create_connection((first_home, 22)).getpeername()[0] == first_home
+    with create_server((first_home, 0)) as new:
+        assert (new.getsockname()[0] == first_home) == (step == 'back')
     print(step)
 """
     job = start(IN_TMP, program)

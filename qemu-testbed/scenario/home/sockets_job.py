@@ -224,8 +224,10 @@ def address_of_home():
         assert server.recv(99) == b"before"
         client.send(b"after")
         assert server.recv(99) == b"after"
-    with socket.create_connection(listener.getsockname()) as late:
-        assert listener.accept()[1] == late.getsockname()
+    # The old address still works for the job's own listeners.
+    for sock in listener, mapped, listen(host=home), listen(AF_INET6, f"::ffff:{home}"):
+        with socket.create_connection((home, sock.getsockname()[1])) as late:
+            assert sock.accept()[1][1] == late.getsockname()[1]
 
 
 def datagrams():

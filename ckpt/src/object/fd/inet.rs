@@ -4,6 +4,7 @@ mod state;
 
 use core::ops::Range;
 
+pub(crate) use self::state::is_of_node;
 pub use self::state::{Pending, Role};
 use super::Description;
 use crate::bytes::Bytes;

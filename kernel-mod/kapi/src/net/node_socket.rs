@@ -6,6 +6,7 @@ use rust_alloc::vec::Vec;
 
 use super::address::{dump, raw_parts, raw_state, state_bytes, Socket};
 use crate::{
+    alloc::collected,
     errno::{Errno, Result},
     fd::file_ref::FileRef,
     raw,
@@ -109,9 +110,32 @@ impl Task {
         let is_found = unsafe { raw::kpi_inet_address_beside(self.as_raw(), bytes.as_mut_ptr()) };
         is_found.then(|| Ipv6Addr::from(bytes).to_canonical())
     }
+
+    /// The former addresses that [`CurrentTask::set_former_addresses`] has given its job.
+    pub fn former_addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        (0..).map_while(|index| {
+            let mut bytes = [0; 16];
+            // SAFETY: a live task, and 16 writable bytes.
+            let exists = unsafe { raw::kpi_former_get(self.as_raw(), index, bytes.as_mut_ptr()) };
+            exists.then(|| Ipv6Addr::from(bytes).to_canonical())
+        })
+    }
 }
 
 impl CurrentTask {
+    /// Makes each of these addresses stand for `present(address)` in the later calls of its job.
+    pub fn set_former_addresses(
+        &self,
+        former: &[IpAddr],
+        present: impl Fn(IpAddr) -> IpAddr,
+    ) -> Result {
+        let pair =
+            |it| raw::kpi_former_address { former: mapped(it), present: mapped(present(it)) };
+        let all = collected(former.iter().map(|it| Ok::<_, Errno>(pair(*it))))?;
+        // SAFETY: that many readable structures.
+        Errno::check(unsafe { raw::kpi_former_set(all.as_ptr(), all.len() as u32) }).map(drop)
+    }
+
     /// Makes the close of each of its TCP sockets reset the connection.
     pub fn reset_connections_on_close(&self) {
         // SAFETY: no preconditions.

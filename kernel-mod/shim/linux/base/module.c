@@ -8,6 +8,7 @@
 
 #include "kpi.h"
 #include "../mm/internal.h"
+#include "../net/inet_former.h"
 #include "../task/fence.h"
 #include "../task/landlock.h"
 #include "../task/ptracer.h"
@@ -51,6 +52,7 @@ static void __exit holon_exit(void)
 	unregister_reboot_notifier(&reboot_block);
 	kapi_module_event(KAPI_UNLOAD);
 	holon_ptracer_exit();
+	holon_former_exit();
 	holon_fence_exit();
 	kpi_inotify_fini();
 }

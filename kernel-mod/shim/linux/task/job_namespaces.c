@@ -13,6 +13,7 @@
 #include <linux/utsname.h>
 #include <linux/workqueue.h>
 
+#include "../net/inet_former.h"
 #include "job_namespaces.h"
 #include "syscall_guard.h"
 
@@ -369,6 +370,7 @@ void kpi_job_unregister(struct kpi_job *job)
 	if (job->hook)
 		holon_syscall_hook_put();
 	job_clear_foreign_frames(job);
+	holon_former_forget(job->ns);
 	put_pid_ns(job->ns);
 	kfree_rcu(job, rcu);
 }

@@ -49,7 +49,7 @@ use crate::{
         inspect::{blockers, paths, queues},
         object::{
             address, copied_locks,
-            fd::{dump, handle, sigio, socket, terminal},
+            fd::{dump, handle, node_socket, sigio, socket, terminal},
             group_stop, memory_policy, stores, timers, usage,
         },
         surrogate::signals::SIGSTOP,
@@ -395,6 +395,7 @@ fn append_process(
         locks: copied_locks::dump(tree, member)?,
         hot_pages,
         ptracer: Ptracer(member.task.ptracer()),
+        former_addresses: node_socket::dump::addresses(tree, member)?,
     };
     append(image, part.encode())
 }

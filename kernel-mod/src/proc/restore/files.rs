@@ -79,6 +79,7 @@ pub(crate) fn finish(
     part: &FreezeImage,
     control: u32,
 ) -> Result<u32> {
+    node_socket::restore::keep_addresses(current, &part.former_addresses.0)?;
     let files = &part.files;
     let mut table = Rebuilt {
         current,
@@ -293,6 +294,8 @@ impl<'a> Rebuilt<'a> {
     fn node_socket(&self, saved: &NodeSocket) -> Result<FileRef> {
         let creator = match &saved.source {
             Source::Here(set) => {
+                // The root brings the job's former addresses.
+                self.finished(0)?;
                 let created = node_socket::restore::create(set, !self.incoming.is_confined())?;
                 *self.member.node_sockets.lock() = created;
                 self.member

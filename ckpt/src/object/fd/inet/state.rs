@@ -72,7 +72,7 @@ pub struct Pending {
 }
 
 /// Whether the address means something else on another node.
-fn is_of_node(address: IpAddr) -> bool {
+pub(crate) fn is_of_node(address: IpAddr) -> bool {
     !address.is_loopback() && !address.is_unspecified()
 }
 
@@ -179,7 +179,8 @@ impl Inet {
         self.get(LOCKS) & BINDADDR_LOCK != 0 && is_of_node(self.local().ip())
     }
 
-    /// Its state on a node that has `replace(address)` in place of each address of the old home.
+    /// Its state on a node that has `replace(address)` in place of each address that it has used
+    /// within the old home.
     pub fn state_on_node(
         &self,
         replace: impl Fn(IpAddr) -> IpAddr,
@@ -189,12 +190,12 @@ impl Inet {
         let peer = self.peer().map(|it| it.ip()).filter(|peer| match role {
             Role::Connecting | Role::Connection => true,
             // That may be the end of a connection that has yet to be accepted.
-            Role::Datagram | Role::Ended => *peer == own,
+            Role::Datagram | Role::Ended => *peer == own || peer.is_loopback(),
             _ => false,
         });
         let own = Some(own).filter(|_| role != Role::Routing);
         for (field, address) in [(LOCAL, own), (PEER, peer)] {
-            if let Some(address) = address.filter(|it| is_of_node(*it)) {
+            if let Some(address) = address.filter(|it| !it.is_unspecified()) {
                 moved.set_address(field, replace(address));
             }
         }

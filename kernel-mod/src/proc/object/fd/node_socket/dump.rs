@@ -4,16 +4,19 @@
 //! until the receiver has it, so nothing is missed if the receiver is dumped later. For the other
 //! direction of a connection, the sequence numbers show whether the dump has to be repeated.
 
-use ckpt::object::fd::{
-    inet::{Inet, Role},
-    node_socket::{Connection, End, Holder, NodeSocket, Place, Set, Source},
-    FileKind,
+use ckpt::object::{
+    fd::{
+        inet::{Inet, Role},
+        node_socket::{Connection, End, Holder, NodeSocket, Place, Set, Source},
+        FileKind,
+    },
+    former_addresses::FormerAddresses,
 };
 use kapi::{fd::file_ref::FileRef, net::address::Dumper, task::Task, Errno, Result};
 use sched_migrate::table::Table;
 
 use super::{all, client_of, inet, is_privileged, peer_of, sends_outside, state_of, Peer};
-use crate::proc::types::tree::ProcessTree;
+use crate::proc::types::tree::{Member, ProcessTree};
 
 /// How often a connection is dumped while its data keeps flowing. Its buffers soon stop that.
 const TRIES_MAX: usize = 16;
@@ -62,6 +65,23 @@ pub(crate) fn dump(tree: &ProcessTree, init: &Task) -> Result<Dumped> {
         survey.dumped.set.sockets_mut().for_each(Inet::drop_privileges);
     }
     Ok(survey.dumped)
+}
+
+/// The addresses that the job's sockets have on this home, and have had on earlier ones.
+#[inline(never)]
+pub(crate) fn addresses(tree: &ProcessTree, member: &Member) -> Result<FormerAddresses> {
+    let mut known = FormerAddresses::default();
+    if !tree.copies_state || tree.all.first().is_none_or(|root| root.process != member.process) {
+        return Ok(known);
+    }
+    member.task.former_addresses().try_for_each(|it| known.add(it))?;
+    for file in all(tree) {
+        let socket = state_of(file)?;
+        if socket.role() != Role::Routing {
+            known.add(socket.local().ip())?;
+        }
+    }
+    Ok(known)
 }
 
 struct Survey<'a> {

@@ -14,10 +14,12 @@ use kapi::{
         address::Socket,
         node_socket::{self, Unfinished, Use, PORT_SET_LEN},
     },
-    task::Task,
+    task::{current::CurrentTask, Task},
     Errno, Result,
 };
 use sched_migrate::table::Table;
+
+use crate::job;
 
 /// The sockets that processes have yet to take.
 pub(crate) type Created = Table<Place, FileRef>;
@@ -49,6 +51,16 @@ pub(crate) fn create(set: &Set, is_trusted: bool) -> Result<Created> {
     Ok(created)
 }
 
+/// Applies the same replacements to the addresses that the job uses from now on.
+#[inline(never)]
+pub(crate) fn keep_addresses(current: &CurrentTask, former: &[IpAddr]) -> Result {
+    if former.is_empty() || !job::is_arriving() {
+        return Ok(());
+    }
+    let own = Task::current()?;
+    current.set_former_addresses(former, |it| replacement(&own, it))
+}
+
 /// An earlier run of the job on this node has left such states on its ports.
 fn end_time_wait(set: &Set, is_trusted: bool) -> Result {
     let mut ports = zeroed_vec(PORT_SET_LEN)?;
@@ -65,14 +77,19 @@ fn end_time_wait(set: &Set, is_trusted: bool) -> Result {
 /// The address that stands for one of the old home: the same if this node has it too, or else this
 /// node's in the same subnet. The last resort is the loopback, which exposes the job to nobody new.
 fn replacement(own: &Task, old: IpAddr) -> IpAddr {
-    let loopback = || match old {
-        // The job may have the same port on 127.0.0.1, or on another address of the old home.
+    let is_original = |it: &IpAddr| it.is_ipv4() && loopback_for(*it) == old;
+    let original = old.is_loopback().then(|| own.former_addresses().find(is_original));
+    match original.flatten().unwrap_or(old) {
+        old if old.is_loopback() || own.has_address(old) => old,
+        old => own.address_in_subnet_of(old).unwrap_or_else(|| loopback_for(old)),
+    }
+}
+
+/// Not 127.0.0.1, on which the job may have the same port. A later home can undo this for IPv4.
+fn loopback_for(address: IpAddr) -> IpAddr {
+    match address {
         IpAddr::V4(it) => Ipv4Addr::from_bits(0x7f80_0000 | it.to_bits() & 0x7f_ffff).into(),
         IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-    };
-    match own.has_address(old) {
-        true => old,
-        false => own.address_in_subnet_of(old).unwrap_or_else(loopback),
     }
 }
 
