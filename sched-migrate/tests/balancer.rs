@@ -44,6 +44,7 @@ impl Node {
             run_time: Duration::from_ms(5000),
             run_delay: Duration::ZERO,
             io_calls: 0,
+            sent_files: 0,
             home_wait: Duration::ZERO,
             swap_wait: Duration::ZERO,
             resident: 1 << 20,

@@ -5,7 +5,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 use crate::number::{io, ior, iow, iowr};
 
 /// The version of this interface. A daemon must refuse to run with a different one.
-pub const ABI: u32 = 13;
+pub const ABI: u32 = 14;
 /// The size of a node's name, which is padded with zeros.
 pub const NAME_LEN: usize = 64;
 /// The maximum length of a message between daemons.

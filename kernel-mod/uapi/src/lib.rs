@@ -56,7 +56,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (13, 0xa56c_b684_2fdd_ad9e),
+            (14, 0x88c9_97da_2925_426f),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }

@@ -63,6 +63,8 @@ pub struct ProcessLoad {
     /// Transfers on sockets and operations on file locks since it was first sampled, including
     /// those of descendants that have not been sampled.
     pub uncached_calls: u64,
+    /// Messages with the descriptor of a regular file that it has sent, counted in the same way.
+    pub sent_files: u64,
     /// Time that it has waited for replies from other nodes, counted in the same way.
     pub home_wait_ns: u64,
     /// Time in faults on pages that were swapped to other nodes, counted in the same way.
@@ -156,5 +158,5 @@ const _: () = {
     assert!(size_of::<NodeCapacity>() == 24);
     assert!(size_of::<HoldSet>() == 16);
     assert!(size_of::<LoadList>() == 32);
-    assert!(size_of::<ProcessLoad>() == 96);
+    assert!(size_of::<ProcessLoad>() == 104);
 };

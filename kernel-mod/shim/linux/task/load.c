@@ -3,6 +3,7 @@
  * Reads the scheduler's counters for the load balancer, and keeps some of the module's own for each
  * process that has been sampled. A node whose load nobody samples counts nothing.
  */
+#include <linux/file.h>
 #include <linux/filelock.h>
 #include <linux/hashtable.h>
 #include <linux/kernel_stat.h>
@@ -26,7 +27,7 @@ struct load_counts {
 	struct hlist_node node;
 	struct rcu_head rcu;
 	struct pid *tgid;
-	atomic64_t calls, home_wait_ns, swap_wait_ns;
+	atomic64_t calls, sent_files, home_wait_ns, swap_wait_ns;
 };
 
 /* Readers use RCU, and writers hold the mutex. */
@@ -90,6 +91,48 @@ static void load_on_transfer(void *unused, struct sock *sk, int ret, int flags)
 		load_count_call();
 }
 
+/*
+ * Whether the caller is in a sendmsg(2) whose first descriptor is a regular file. The receiver may
+ * have taken the message already, so this reads the arguments again. A race only miscounts.
+ */
+static bool load_sends_file(void)
+{
+	const struct pt_regs *regs = task_pt_regs(current);
+	struct user_msghdr message;
+	struct {
+		struct cmsghdr header;
+		int fd;
+	} __packed first;
+	struct file *file;
+	bool is_regular;
+
+	if (regs->orig_ax != __NR_sendmsg || in_compat_syscall() ||
+	    copy_from_user_nofault(&message, (void __user *)regs->si, sizeof(message)) ||
+	    message.msg_controllen < sizeof(first) ||
+	    copy_from_user_nofault(&first, message.msg_control, sizeof(first)) ||
+	    first.header.cmsg_level != SOL_SOCKET || first.header.cmsg_type != SCM_RIGHTS)
+		return false;
+	file = fget(first.fd);
+	if (!file)
+		return false;
+	is_regular = S_ISREG(file_inode(file)->i_mode);
+	fput(file);
+	return is_regular;
+}
+
+static void load_on_send(void *unused, struct sock *sk, int ret, int flags)
+{
+	struct load_counts *counts;
+
+	load_on_transfer(NULL, sk, ret, flags);
+	if (!sk || sk->sk_family != AF_UNIX || ret < 0 || !in_task())
+		return;
+	guard(rcu)();
+	counts = load_of_current();
+	if (counts && load_sends_file())
+		atomic64_inc(&counts->sent_files);
+}
+
 static void load_on_lock(void *unused, struct inode *inode, int type, struct file_lock_context *ctx)
 {
 	load_count_call();
@@ -101,7 +144,7 @@ static struct load_probe {
 	void *function;
 	struct tracepoint *point; /* while it is registered */
 } load_probes[] = {
-	{ "sock_send_length", load_on_transfer },
+	{ "sock_send_length", load_on_send },
 	{ "sock_recv_length", load_on_transfer },
 	{ "locks_get_lock_context", load_on_lock },
 };
@@ -203,6 +246,7 @@ static void load_fill(struct kpi_load *out, struct task_struct *task, u32 job)
 		/* The threads that have exited. */
 		.run_ns = READ_ONCE(task->signal->sum_sched_runtime),
 		.uncached_calls = counts ? atomic64_read(&counts->calls) : 0,
+		.sent_files = counts ? atomic64_read(&counts->sent_files) : 0,
 		.home_wait_ns = counts ? atomic64_read(&counts->home_wait_ns) : 0,
 		.swap_wait_ns = counts ? atomic64_read(&counts->swap_wait_ns) : 0,
 	};

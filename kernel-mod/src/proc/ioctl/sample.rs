@@ -54,6 +54,7 @@ fn entry(tables: &Tables, load: &load::Process) -> ProcessLoad {
         delay_ns: load.delay_ns,
         io_calls: load.io_calls,
         uncached_calls: load.uncached_calls,
+        sent_files: load.sent_files,
         home_wait_ns: load.home_wait_ns,
         swap_wait_ns: load.swap_wait_ns,
         pages: load.pages,

@@ -118,8 +118,8 @@ pub enum Stay {
     OtherCpu,
     /// Its moves have cost more than a tenth of its age.
     MovedOften,
-    /// It or its siblings had to return for a system call soon after they had left.
-    Undone,
+    /// It or its siblings make system calls that would undo a move.
+    NeedsHome,
     /// Its last move was refused.
     Refused(Option<Reason>),
     /// Its last move failed.
@@ -145,7 +145,7 @@ impl Stay {
             Self::FewCpus => "few-cpus",
             Self::OtherCpu => "other-cpu",
             Self::MovedOften => "moved-often",
-            Self::Undone => "undone",
+            Self::NeedsHome => "needs-home",
             Self::Refused(_) => "refused",
             Self::Failed => "failed",
             Self::NoPeer => "no-peer",

@@ -14,7 +14,7 @@ use super::peers::{Peers, REPLY_TIMEOUT};
 use super::plan::{Departure, Stage, THRASHING};
 use super::process::Process;
 use super::rating::rate;
-use super::siblings::Siblings;
+use super::siblings::{Group, Siblings};
 use super::units::{self, Unit};
 use super::window::Window;
 use super::{Action, Capacity, Decision, History, NodeId, NodeSample, Outcome, ProcessId};
@@ -187,6 +187,10 @@ impl Balancer {
         let (mut known, mut has_new) = (core::mem::take(&mut self.processes), false);
         for sample in processes {
             let mut process = known.remove(&sample.id);
+            let sent_before = process.as_ref().map_or(0, |it| it.sample.sent_files);
+            if sample.sent_files > sent_before {
+                self.note_sent_file(now, sample, processes);
+            }
             if let Some(process) = &mut process {
                 process.update(*sample, elapsed);
             }
@@ -217,6 +221,15 @@ impl Balancer {
         self.pace.on_sample(now, has_changed || !had_queue);
         if !were_leaving {
             self.offer_cpus(known.values());
+        }
+    }
+
+    /// A process with children may have sent the file to one of them, which it can do anywhere.
+    fn note_sent_file(&mut self, now: Instant, sender: &ProcessSample, all: &[ProcessSample]) {
+        let is_child = |it: &ProcessSample| ProcessId { pid: it.parent, ..it.id } == sender.id;
+        if sender.home == self.config.node && !all.iter().any(is_child) {
+            let cost = self.cost.of(sum([sender.resident, sender.swapped]));
+            self.siblings.needs_home(now, Group::of(sender), cost);
         }
     }
 

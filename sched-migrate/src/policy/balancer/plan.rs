@@ -115,7 +115,7 @@ impl Balancer {
             .or(best_case.objection)
             .or(self.peers.are_all_in(unit.barred).then_some(Stay::OtherCpu))
             .or(is_over_budget.then_some(Stay::MovedOften))
-            .or(self.siblings.must_stay(now, unit.group).then_some(Stay::Undone));
+            .or(self.siblings.must_stay(now, unit.group).then_some(Stay::NeedsHome));
         let unrated = figures(unit, &claim, None, best_case);
         if let Some(stay) = obstacle {
             return stays(stay, unrated);

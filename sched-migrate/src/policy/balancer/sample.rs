@@ -64,6 +64,8 @@ pub struct ProcessSample {
     pub run_delay: Duration,
     /// Reads and writes, plus their equivalent for the operations on sockets and locks.
     pub io_calls: u64,
+    /// Messages with a file's descriptor. A guest returns to send one out of its tree.
+    pub sent_files: u64,
     /// Time spent waiting for the replies to forwarded operations.
     pub home_wait: Duration,
     /// Time spent waiting for pages that were swapped to other nodes.

@@ -1,4 +1,4 @@
-//! Keeps a process at home if system calls have undone the moves of its siblings.
+//! Keeps a process at home if system calls have undone the moves of its siblings, or would.
 //!
 //! The workers of one program make the same calls, and may be replaced long before one of them has
 //! a history of its own.
@@ -49,6 +49,8 @@ struct Record {
     moves: VecDeque<Left>,
     /// The length and the end of the latest pause.
     pause: Option<(Duration, Instant)>,
+    /// Until when a call that a member has made at home is expected to recur.
+    expected: Option<Instant>,
 }
 
 impl Record {
@@ -63,16 +65,28 @@ pub(super) struct Siblings(BTreeMap<Group, Record>);
 
 impl Siblings {
     pub(super) fn must_stay(&self, now: Instant, group: Group) -> bool {
-        self.0.get(&group).is_some_and(|it| it.is_paused(now))
+        let expects_call = |it: &Record| it.expected.is_some_and(|until| now < until);
+        self.0.get(&group).is_some_and(|it| it.is_paused(now) || expects_call(it))
+    }
+
+    fn record(&mut self, group: Group) -> &mut Record {
+        if self.0.len() >= GROUPS_MAX && !self.0.contains_key(&group) {
+            let latest = |it: &Record| it.moves.back().map(|it| it.at).max(it.expected);
+            let oldest = self.0.iter().min_by_key(|(_, it)| latest(it));
+            oldest.map(|(group, _)| *group).and_then(|group| self.0.remove(&group));
+        }
+        self.0.entry(group).or_default()
+    }
+
+    /// A process has made a call at home for which it would have had to return. `cost` is that of
+    /// moving it.
+    pub(super) fn needs_home(&mut self, now: Instant, group: Group, cost: Duration) {
+        self.record(group).expected = Some(now.after(cost.times(FIRST_PAUSE).min(PAUSE_MAX)));
     }
 
     /// A unit begins to leave its home. Its return may be reported before the end of this move.
     pub(super) fn leaves(&mut self, now: Instant, group: Group, unit: ProcessId, cost: Duration) {
-        if self.0.len() >= GROUPS_MAX && !self.0.contains_key(&group) {
-            let oldest = self.0.iter().min_by_key(|(_, it)| it.moves.back().map(|it| it.at));
-            oldest.map(|(group, _)| *group).and_then(|group| self.0.remove(&group));
-        }
-        let moves = &mut self.0.entry(group).or_default().moves;
+        let moves = &mut self.record(group).moves;
         if moves.len() >= MOVES_MAX {
             moves.pop_front();
         }

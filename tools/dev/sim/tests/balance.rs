@@ -410,7 +410,7 @@ fn forced_returns_cost_about_a_tenth_of_the_cpu_time() {
     });
 }
 
-/// A worker that passes a descriptor to its parent for each batch.
+/// A worker that needs its home for each batch.
 const LOADER: Program = Program { needs_home_after: 0.1, ..Program::computing(4.0) };
 
 #[test]
@@ -419,13 +419,33 @@ fn the_workers_of_later_epochs_do_not_repeat_an_undone_move() {
     for setup in [Setup::new(3), Setup::emulated(3)] {
         for seed in 0..4 {
             let report = training.run(setup.clone(), seed);
-            // Each of the 75 workers would leave at least once.
             let returns = report.totals.forced_returns;
-            println!("seed {seed}: {returns} returns, {} s", report.seconds);
             assert!((1..=8).contains(&returns), "seed {seed}: {returns}");
             assert!(report.seconds < 1.02 * 300.0, "seed {seed}: {} s", report.seconds);
         }
     }
+}
+
+#[test]
+fn workers_that_send_files_do_not_leave_at_all() {
+    let program = Program { sends_files: true, bytes: 150 * MIB, ..LOADER };
+    for setup in [Setup::new(3), Setup::emulated(3)] {
+        let report = Workload::Epochs { epochs: 10, workers: 3, program }.run(setup, 0);
+        assert_eq!(report.totals.moves, []);
+    }
+}
+
+#[test]
+fn a_worker_leaves_when_it_has_stopped_sending_files() {
+    with_seeds(Setup::new(2), |cluster| {
+        let sender = Program { sends_files: true, work: f64::INFINITY, bytes: 150 * MIB, ..LOADER };
+        let worker = displace(cluster, sender, f64::INFINITY);
+        cluster.run_for(60.0);
+        assert_stays(cluster, worker, Stay::NeedsHome);
+        cluster.exec(worker, ENDLESS);
+        cluster.run_for(60.0);
+        assert_eq!(cluster.node_of(worker), Some(1));
+    });
 }
 
 #[test]
@@ -447,7 +467,7 @@ fn undone_moves_hold_back_only_the_same_command_and_not_for_ever() {
         cluster.run_for(100.0);
         let [later, other] = [0, 1].map(|name| cluster.fork(shell, Program { name, ..ENDLESS }));
         cluster.run_for(10.0);
-        assert_stays(cluster, later, Stay::Undone);
+        assert_stays(cluster, later, Stay::NeedsHome);
         assert_ne!(cluster.node_of(other), Some(0));
         loaders.into_iter().for_each(|it| cluster.exec(it, ENDLESS));
         cluster.run_for(900.0);

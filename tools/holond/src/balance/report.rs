@@ -118,8 +118,8 @@ fn why_it_stays(stay: Stay, figures: &Figures, peer: &str) -> String {
         Stay::MovedOften => {
             format!("its moves have taken {:.1} s of its {age:.1} s", seconds(figures.spent_ms))
         }
-        Stay::Undone => "it or its siblings had to return for a system call soon after a move; \
-                         see `clusterctl events`"
+        Stay::NeedsHome => "it or its siblings pass open files to other processes, or had to \
+                            return for a system call soon after a move"
             .into(),
         Stay::Refused(Some(reason)) => format!("its last move was refused: {reason}"),
         Stay::Refused(None) => "its last move was refused".into(),

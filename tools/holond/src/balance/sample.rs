@@ -87,6 +87,7 @@ impl Sampler {
                 run_time: Duration::from_ns(it.run_ns),
                 run_delay: Duration::from_ns(it.delay_ns),
                 io_calls: it.io_calls + it.uncached_calls * UNCACHED_WEIGHT,
+                sent_files: it.sent_files,
                 home_wait: Duration::from_ns(it.home_wait_ns),
                 swap_wait: Duration::from_ns(it.swap_wait_ns),
                 resident: it.pages.saturating_sub(swapped.pages) * PAGE_LEN,

@@ -57,7 +57,8 @@ fn trainers(cluster: &Cluster, job: &Job) -> Result<Vec<Process>> {
     Ok(all)
 }
 
-/// It trains for at least so many seconds, on a home that the balancer tries to relieve.
+/// It trains for at least so many seconds on an overloaded home. The balancer learns to keep the
+/// workers there, so the test moves them as it would have done before their first batch.
 fn balanced<const SECONDS: u64>(
     cluster: &Cluster,
     jobs: &mut [Job],
@@ -68,20 +69,19 @@ fn balanced<const SECONDS: u64>(
     jobs[0].step("balance", |job| {
         let root = cluster.find(1, job.number, "python3 -S pace.py")?;
         cluster.sh(1, &as_user(&format!("clusterctl unpin {root}")))?;
-        let moves = || {
-            let mut events = cluster.events(1)?;
-            events.retain(|it| it.job == Some(job.number) && it.kind == "balanced");
-            anyhow::Ok(events.len())
-        };
-        eventually("the balancer to move a worker", 3 * SOON, || {
-            trains(cluster, job)?;
-            Ok((moves()? > 0).then_some(()))
+        job.control(cluster, "job kill -s WINCH")?;
+        let stays = "clusterctl balance | grep -c needs-home || :";
+        eventually("the balancer to keep the workers at home", 2 * SOON, || {
+            Ok((cluster.sh(1, stays)? != "0").then_some(()))
         })?;
-        trains(cluster, job)?;
-        while Instant::now() < end {
+        let spread = scripts::script(cluster, &format!("runtime/spread.py {}", job.number))?;
+        let mut moves = 0;
+        eventually("the training to end", Duration::from_secs(SECONDS) + 3 * SOON, || {
+            moves += cluster.sh(1, &spread)?.parse::<usize>()?;
             trains(cluster, job)?;
-        }
-        println!("{} moves; returns: {:?}", moves()?, forced_returns(cluster, job.number)?);
+            Ok((moves > 0 && Instant::now() >= end).then_some(()))
+        })?;
+        println!("{moves} moves; returns: {:?}", forced_returns(cluster, job.number)?);
         Ok(())
     });
     jobs[0].step("output", |job| job.finish(cluster, software, dir));

@@ -30,6 +30,8 @@ pub struct Program {
     pub needs_parent: bool,
     /// After how much CPU time as a guest it makes a call that forces it home.
     pub needs_home_after: f64,
+    /// Whether that call sends a file, and is repeated at this interval, which a home can see.
+    pub sends_files: bool,
 }
 
 impl Program {
@@ -48,6 +50,7 @@ impl Program {
             barred: 0,
             needs_parent: false,
             needs_home_after: f64::INFINITY,
+            sends_files: false,
         }
     }
 
@@ -143,6 +146,8 @@ impl Task {
             run_time: duration(counters.run),
             run_delay: duration(counters.delay),
             io_calls: counters.io_calls as u64,
+            sent_files: u64::from(self.program.sends_files)
+                * (counters.run / self.program.needs_home_after) as u64,
             home_wait: duration(counters.home_wait),
             swap_wait: duration(counters.swap_wait),
             resident: self.program.bytes - self.swapped,
