@@ -1,4 +1,4 @@
-"""dask_counts.py CLUSTER NODE: Dask's processes use the cluster's CPUs, and its threads a node's."""
+"""dask_counts.py CLUSTER NODE: Dask uses the CPUs of the cluster, and per process of one node."""
 # mypy: disable-error-code="import-not-found"
 
 import asyncio
