@@ -32,7 +32,8 @@ def shown(pid, file):
     return [line for line in lines if line.startswith('lock:')]
 def listed(name):
     rows = (line.split() for line in get('/proc/locks').decode().splitlines())
-    return [(it[1], int(it[4])) for it in rows if it[5].endswith(f':{os.stat(name).st_ino}')]
+    inode = f':{os.stat(name).st_ino}'
+    return [(it[1], int(it[4])) for it in rows if it[5].endswith(inode)]
 KINDS = ('flock', 'posix', 'ofd')
 """
 
