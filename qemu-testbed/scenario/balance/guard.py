@@ -13,11 +13,11 @@ STAYING = ["commands()", "relatives()", "connects(port)", "event_loop()", "locke
            "progress_report()", "reloads()", "with_daemon(False, os.getuid)"]
 # Each with a part of its event's reason and object.
 RETURNING = {
-    "set_id_with_socket()": "node-state: execve",
     "with_state_from_away()": "ipc: mq_unlink missing",
     "in_removed_directory()": "ipc: mq_unlink missing",
     "with_removed_directory()": "ipc: mq_unlink missing",
     "with_forbidden_directory()": "ipc: mq_unlink missing",
+    "set_id_with_socket()": "node-state: execve",
 }
 RETURNING_SLOWLY = {
     "with_passing_blocker()": "ipc: mq_unlink missing",

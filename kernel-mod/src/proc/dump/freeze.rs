@@ -480,12 +480,12 @@ impl ParkRequest {
             current.reset_connections_on_close();
         }
         freezer.unpark();
+        // Wait for all threads, or those still parked would be notified of this one's exit.
+        let waited =
+            freezer.counted.wait(Mode::Killable, None, || freezer.state.lock().parked == 0);
         if !leads {
             return AfterPark::ExitThread;
         }
-        // Wait for all threads, or those still parked would be notified of this process's exit.
-        let waited =
-            freezer.counted.wait(Mode::Killable, None, || freezer.state.lock().parked == 0);
         match record {
             _ if waited.is_err() || fatal_signal_pending() => {}
             None => current.exit(0),
