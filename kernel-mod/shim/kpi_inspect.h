@@ -34,6 +34,10 @@ struct kpi_companion;
 /* Makes an orphan a part of the tree of another child of the init. NULL without memory. */
 struct kpi_companion *kpi_companion_add(struct task_struct *orphan, struct task_struct *root);
 void kpi_companion_remove(struct kpi_companion *companion);
+struct kpi_reserved_pids;
+/* Keeps forks from taking these IDs of the root's namespace. NULL without IDs or memory. */
+struct kpi_reserved_pids *kpi_pids_reserve(struct task_struct *root, const u32 *ids, u32 count);
+void kpi_pids_release(struct kpi_reserved_pids *reserved);
 struct task_struct *kpi_task_parent(struct task_struct *task); /* a reference, or NULL */
 void kpi_bypass_subreapers(void); /* own: when its parent ends, no subreaper gets it */
 u64 kpi_task_own_pages(struct task_struct *task);

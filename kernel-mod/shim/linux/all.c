@@ -146,6 +146,7 @@
 #include "task/ptracer.c"
 #include "task/regs.c"
 #include "task/relatives.c"
+#include "task/reserved_pids.c"
 #include "task/rseq.c"
 #include "task/seccomp.c"
 #include "task/sem_undo.c"

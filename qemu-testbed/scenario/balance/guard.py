@@ -20,7 +20,6 @@ RETURNING = {
     "set_id_with_socket()": "node-state: execve",
 }
 RETURNING_SLOWLY = {
-    "with_passing_blocker()": "ipc: mq_unlink missing",
     "daemon_with_epoll()": "immovable-state: exit_group",
     "daemon_with_lock()": "immovable-state: setsid",
     "rare_option()": "network: getsockopt level 1 option 60",

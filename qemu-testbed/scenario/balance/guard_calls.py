@@ -1,6 +1,5 @@
 """The calls of guard.py. Each function gives the same result wherever its process runs."""
 import _socket
-import _thread
 import ctypes
 import fcntl
 import mmap
@@ -198,24 +197,6 @@ def daemon_with_lock() -> object:
     with open("inherited", "w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         return with_daemon(True, needs_home)
-
-
-def with_passing_blocker() -> object:
-    """A removed directory stays open until the main thread waits for its return."""
-    os.mkdir("held")
-    blocker, done = os.open("held", os.O_PATH), _thread.allocate_lock()
-    os.rmdir("held")
-
-    def release() -> None:
-        # A call that is held back has the number -1.
-        while not done.locked() and not read("/proc/self/syscall").startswith("-1"):
-            time.sleep(0.1)
-        os.close(blocker)
-
-    _thread.start_new_thread(release, ())
-    result = needs_home()
-    done.acquire()
-    return result
 
 
 def with_many_descriptors() -> object:

@@ -1,4 +1,5 @@
 """The calls of returns.py. Each gives the same result wherever it begins, and ends at home."""
+import _socket
 import _thread
 import ctypes
 import fcntl
@@ -6,6 +7,7 @@ import mmap
 import os
 import select
 import signal
+import time
 from collections.abc import Callable
 
 LIBC = ctypes.CDLL(None, use_errno=True)
@@ -300,3 +302,26 @@ class Relatives:
         status = self.up.receive()
         os.waitpid(self.root, 0)
         return leads, status, LIBC.tgkill(self.root, self.thread, 0)
+
+
+def new_ids(count: int) -> list[int]:
+    channel, ids = Channel(), []
+    for _ in range(count):
+        _thread.start_new_thread(lambda: channel.send(_thread.get_native_id()), ())
+        ids.append(int(channel.receive()))
+    return ids
+
+
+def while_blocked_by(blocker: _socket.socket) -> object:
+    """The blocker stays open until the main thread waits for its return."""
+    def is_held() -> bool:
+        with open("/proc/self/syscall") as file:
+            return file.read().startswith("-1")
+
+    def release() -> None:
+        while not is_held():
+            time.sleep(0.1)
+        blocker.close()
+
+    _thread.start_new_thread(release, ())
+    return needs_home()

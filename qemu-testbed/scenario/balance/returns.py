@@ -1,13 +1,14 @@
 """returns.py states|daemons|CALL...: whatever a balanced tree has done away from home, a call that
 needs the home gives the home's result. The calls are in return_calls.py."""
 import ctypes
+import errno
 import os
 import signal
 import sys
 import time
 from pathlib import Path
 
-from stage import AS_USER, TIMESCALE, Actor, eventually, job, process, sh
+from stage import AS_USER, TIMESCALE, Actor, eventually, process, sh
 
 DIRECTORY = "/var/tmp/returns"
 GROUPS = {
@@ -17,17 +18,23 @@ GROUPS = {
                "with_shared_memory_in_children()", "while_home_is_not_ready()"],
     "daemons": ["with_daemon('session', False)", "with_daemon('lost session', False)",
                 "with_daemon('lost session', True)", "with_daemon('lost group', True)",
-                "with_orphans_of_killed_root()", "finds_moved_relatives()"],
+                "with_orphans_of_killed_root()", "finds_moved_relatives()",
+                "keeps_ids_free()", "with_passing_blocker()"],
 }
 # A wait for the home lasts this long if the call could also run in place.
 SHORT_WAIT_S = 10 * TIMESCALE
 
 
-def start() -> Actor:
-    actor = job("node2")
+def start(*flags: str) -> Actor:
+    actor = Actor(" ".join(["clusterctl run", *flags, "-- python3"]))
     actor(f"sys.path.append({os.path.dirname(os.path.abspath(__file__))!r})")
     actor(f"from return_calls import *; os.chdir({DIRECTORY!r})")
     return actor
+
+
+def task_of(actor: Actor) -> int:
+    """The PID outside the job of its process or surrogate, or of its latest fork."""
+    return int(sh(f"pgrep -u user -nf 'actor.py {actor.mark}$'"))
 
 
 def while_home_is_not_ready(actor: Actor) -> None:
@@ -35,10 +42,10 @@ def while_home_is_not_ready(actor: Actor) -> None:
     because it would otherwise create an instance that keeps the process away for good."""
     actor("libc = c_library()")
     actor.move("node2")
-    surrogate = sh(f"pgrep -u user -nf 'actor.py {actor.mark}$'").strip()
+    surrogate = task_of(actor)
     if not (tracer := os.fork()):
         ptrace_seize = 0x4206
-        if ctypes.CDLL(None).ptrace(ptrace_seize, int(surrogate), None, None) == 0:
+        if ctypes.CDLL(None).ptrace(ptrace_seize, surrogate, None, None) == 0:
             time.sleep(SHORT_WAIT_S + 5)
         os._exit(0)
     status = Path(f"/proc/{surrogate}/status")
@@ -63,6 +70,27 @@ def finds_moved_relatives(actor: Actor) -> None:
     assert moved.returncode == 0, moved.stderr
     eventually("the moved thread", lambda: actor.ask("relatives.has_thread()"))
     actor("relatives.kill_new_child()", (True, str(signal.SIGTERM.value), -1))
+
+
+def keeps_ids_free(actor: Actor) -> None:
+    """The home's PIDs wrap around while a thread is away."""
+    actor("new_ids(80); relatives = Relatives()")
+    root, thread = actor.ask("relatives.root, relatives.thread")
+    moved = actor.move_relative(root, "node2")
+    assert moved.returncode == 0, moved.stderr
+    in_job = f"nsenter -p -t {task_of(actor)}"
+    sh(f"{in_job} sh -c 'echo {thread - 60} >/proc/sys/kernel/ns_last_pid'")
+    ids = actor.ask("new_ids(80)")
+    assert min(ids) < thread < max(ids) and thread not in ids, (thread, ids)
+    actor("relatives.kill_new_child()[0]", True)
+
+
+def with_passing_blocker(_: Actor) -> None:
+    """A call also waits for another thread to close a blocker, which only such a job can have."""
+    actor = start("--no-balance")
+    actor.move("node2")
+    actor("while_blocked_by(pin())", (-1, errno.ENOENT))
+    actor.end()
 
 
 def compare(actor: Actor, call: str) -> None:

@@ -58,6 +58,28 @@ impl Drop for Companion {
     }
 }
 
+/// Keeps forks from taking some IDs of a job, until this is dropped.
+pub struct ReservedPids(NonNull<raw::kpi_reserved_pids>);
+
+// SAFETY: the entry does not change, and the shim's list has a lock.
+unsafe impl Send for ReservedPids {}
+
+impl ReservedPids {
+    /// The IDs are those of the namespace of `root`. `None` if there are none, or without memory.
+    pub fn new(root: &Task, ids: &[u32]) -> Option<Self> {
+        let count = u32::try_from(ids.len()).ok()?;
+        // SAFETY: a live task, and that many IDs.
+        NonNull::new(unsafe { raw::kpi_pids_reserve(root.as_raw(), ids.as_ptr(), count) }).map(Self)
+    }
+}
+
+impl Drop for ReservedPids {
+    fn drop(&mut self) {
+        // SAFETY: our entry, which is not used again.
+        unsafe { raw::kpi_pids_release(self.0.as_ptr()) }
+    }
+}
+
 impl Task {
     /// The threads of its tree, grouped by process. Parents come before their children, and main
     /// threads before the others. `E2BIG` if there are more than `count_max`.

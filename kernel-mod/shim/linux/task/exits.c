@@ -10,6 +10,7 @@
 #include <linux/wait.h>
 #include <trace/events/signal.h>
 
+#include "job_namespaces.h"
 #include "landlock.h"
 #include "signal.h"
 #include "task_work.h"
@@ -261,11 +262,13 @@ int kpi_exit_init(struct kpi_waitq *q)
 		return rc;
 	}
 	holon_sandbox_init();
+	holon_reserved_init();
 	return 0;
 }
 
 void kpi_exit_fini(void)
 {
+	holon_reserved_fini();
 	tracepoint_probe_unregister(signal_point, on_signal, NULL);
 	tracepoint_probe_unregister(exit_point, on_exit, NULL);
 	tracepoint_synchronize_unregister();

@@ -31,6 +31,10 @@ bool holon_is_helper(const struct inode *inode); /* the restore helper's program
 /* Fills in the facts about the namespaces of the job that has this init. */
 void holon_job_facts(struct task_struct *init, struct kpi_facts *f);
 
+/* In reserved_pids.c. The caller of the second must wait for running probes. */
+void holon_reserved_init(void);
+void holon_reserved_fini(void);
+
 /* Under RCU alone, the group's own list could lead on into the group that a member joins. */
 #define holon_for_each_in_group(group, task) \
 	for_each_process(task)               \

@@ -4,7 +4,7 @@
 
 use alloc::sync::Arc;
 
-use kapi::{Errno, Result};
+use kapi::{task::relatives::ReservedPids, Errno, Result};
 use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, GlobalPid, Slot};
 use sched_migrate::{effect::Report, Effect, Failure, Message, Work};
 
@@ -233,6 +233,10 @@ fn dismiss_tasks(
 ) {
     let root = outgoing.process;
     let note = |freezer: Arc<Freezer>| {
+        if let (Some(record), Ok(ids)) = (&surrogate, freezer.further_ids()) {
+            let reserved = ReservedPids::new(&record.task, &ids);
+            record.state.lock().reserved = reserved;
+        }
         let all = freezer.main_threads()?.into_iter();
         let mut old = all.filter(|(pid, _)| surrogate.is_none() || *pid != root.pid.0);
         let mut tables = proc.tables.lock();

@@ -62,6 +62,7 @@ pub(crate) enum Command {
 /// The state of one thread in a freeze.
 struct FrozenThread {
     task: Task,
+    id: u32,
     /// The PID of its process, if it is the main thread.
     leads: Option<u32>,
     /// It has been asked to park.
@@ -186,6 +187,7 @@ impl Freezer {
         for Relative { task, is } in added {
             let thread = FrozenThread {
                 task: task.clone(),
+                id: is.tid,
                 leads: Some(is.pid).filter(|pid| *pid == is.tid),
                 is_requested: false,
                 dumped: None,
@@ -233,6 +235,12 @@ impl Freezer {
         let complete_scan = self.state.lock().complete_scan;
         let members = threads.iter().filter(|(_, thread)| thread.is_member(complete_scan));
         collected(members.filter_map(|(_, it)| Some(Ok((it.leads?, it.task.clone())))))
+    }
+
+    /// The IDs of all threads but the root's main one.
+    pub(crate) fn further_ids(&self) -> Result<Vec<u32>> {
+        let threads = self.threads.lock();
+        collected(threads.iter().map(|(_, it)| it.id).filter(|id| *id != self.root.pid.0).map(Ok))
     }
 
     /// Takes the dumped state of a thread, and records which of its pending signals are in the

@@ -10,7 +10,7 @@ use kapi::{
     keyed::Keyed,
     lock_class,
     module::ModuleRef,
-    task::{current::Stub, group_stop, Task},
+    task::{current::Stub, group_stop, relatives::ReservedPids, Task},
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
@@ -123,6 +123,8 @@ pub(crate) struct State {
     pub(crate) saved_exec: Option<Arc<SavedExec>>,
     /// Surrogate: the node that has last failed to run the process, until that loss is reported.
     pub(crate) failed_node: Option<Slot>,
+    /// Surrogate: the IDs of the threads and descendants that have left with its process.
+    pub(crate) reserved: Option<ReservedPids>,
 }
 
 impl State {
@@ -184,6 +186,7 @@ impl Record {
             stub: None,
             saved_exec: None,
             failed_node: None,
+            reserved: None,
         };
         shared(Self {
             process,
