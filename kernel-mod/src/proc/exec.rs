@@ -99,9 +99,12 @@ pub(crate) fn exec(current: &CurrentTask, bprm: &Bprm<'_>) -> Result {
         || is_guarded && (bprm.is_compat() || bprm.has_capabilities())
         || needs_cpu_of_home(bprm);
     if needs_home && is_guarded && !syscall_guard::is_vfork_child() {
-        return Err(guard::hold_exec());
-    }
-    if needs_home && is_guarded && postpone(bprm, &path).is_ok() {
+        let can_go_alone = {
+            let tables = proc.tables.lock();
+            tables.jobs.current().is_some_and(|(_, process)| may_place(process, &tables))
+        };
+        guard::hold_exec(can_go_alone)?;
+    } else if needs_home && is_guarded && postpone(bprm, &path).is_ok() {
         return Ok(());
     }
     let chosen = if needs_home {

@@ -98,10 +98,12 @@ fn apply(verdict: Verdict, current: &Current, call: &Syscall) -> Action {
 }
 
 /// Holds back an exec that works only at home, and returns the error with which it ends for now.
-pub(crate) fn hold_exec() -> Errno {
-    match hold_in_progress((Cause::Node, Otherwise::Fails), None) {
-        Action::Run => Errno::ENOEXEC,
-        held => error_of(&held),
+/// There is none if the tree cannot return, and the program `can_go_alone`.
+pub(crate) fn hold_exec(can_go_alone: bool) -> Result {
+    let otherwise = if can_go_alone { Otherwise::Runs } else { Otherwise::Fails };
+    match hold_in_progress((Cause::Node, otherwise), None) {
+        Action::Run => Ok(()),
+        held => Err(error_of(&held)),
     }
 }
 

@@ -15,7 +15,8 @@ GROUPS = {
     "states": ["beside_set_id_child()", "set_id_with_lock()", "with_bare_paths()",
                "in_forbidden_directory()", "with_forbidden_program()", "with_death_signal()",
                "with_signalling_pipe()", "with_timer_on_child()", "with_children_left_in_group()",
-               "with_shared_memory_in_children()", "while_home_is_not_ready()"],
+               "with_shared_memory_in_children()", "while_home_is_not_ready()",
+               "set_id_without_return()"],
     "daemons": ["with_daemon('session', False)", "with_daemon('lost session', False)",
                 "with_daemon('lost session', True)", "with_daemon('lost group', True)",
                 "with_orphans_of_killed_root()", "finds_moved_relatives()",
@@ -53,6 +54,17 @@ def while_home_is_not_ready(actor: Actor) -> None:
     actor("os.close(libc.inotify_init())")
     assert process(actor.mark)["node"] == "node1", "the call ran in place"
     os.waitpid(tracer, 0)
+
+
+def set_id_without_return(actor: Actor) -> None:
+    """A child on a third node keeps the tree away, so the program has to run at home alone."""
+    wanted = actor.ask("run('sh', '-c', 'su --version >/dev/null')")
+    root = actor.ask("(relatives := Relatives()).root")
+    actor.move("node2")
+    moved = actor.move_relative(root, "node3")
+    assert moved.returncode == 0, moved.stderr
+    actor("run('sh', '-c', 'su --version >/dev/null')", wanted)
+    actor("relatives.kill_new_child()[0]", True)
 
 
 def with_orphans_of_killed_root(actor: Actor) -> None:

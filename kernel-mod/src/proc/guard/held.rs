@@ -140,6 +140,11 @@ impl ReturnReason for HomeCall {
         self.otherwise == Otherwise::Runs
     }
 
+    fn prevents_return(&self) -> bool {
+        // A program that runs at home alone keeps its tree away.
+        matches!(self.cause, Cause::Pins | Cause::Node)
+    }
+
     fn is_patient(&self) -> bool {
         self.otherwise == Otherwise::Fails
     }

@@ -3,7 +3,7 @@
 //! no lock, and then restarts the call or the access.
 //!
 //! The wait has a time limit, because the obstacle may be waiting for the process. In a balanced
-//! job, it begins anew if the latest attempt has failed for a cause that passes by itself.
+//! job, it is much longer if the latest attempt has failed for a cause that passes by itself.
 
 pub(crate) mod pending;
 mod start;
@@ -42,6 +42,11 @@ use crate::{
 const WAIT: Duration = Duration::from_secs(10);
 /// How many times longer a [patient](ReturnReason::is_patient) one waits, unless it is blocked.
 const PATIENT_WAITS: u64 = 6;
+/// How many times longer a balanced process waits while each obstacle is one that usually passes.
+/// Even such an obstacle, like the tracer of a surrogate, may be waiting for the process.
+const RENEWED_WAITS: u64 = 60;
+/// The pause before such a wait begins anew, times the time scale.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 /// The most migrations that any other process starts.
 const TRIES_MAX: u8 = 3;
 /// The delay before a temporarily blocked process is inspected again, times the time scale.
@@ -67,6 +72,11 @@ pub(crate) trait ReturnReason: Send + Sync + 'static {
     /// Whether the caller can do without the move. It then waits for no descendant on another
     /// node, and after a refusal does not try again for a while.
     fn is_optional(&self) -> bool {
+        false
+    }
+
+    /// Whether doing without the move would keep the caller from returning later.
+    fn prevents_return(&self) -> bool {
         false
     }
 
@@ -233,21 +243,25 @@ fn begin(start: &Start<'_>) -> Result {
 }
 
 /// Lets a wait that has run out begin anew, if the caller must not notice that it was moved.
-fn wait_on(proc: &Runtime, key: u64, errno: Errno) -> Result {
+fn wait_on(proc: &Runtime, reason: &dyn ReturnReason, errno: Errno) -> Result {
     let returns = pending::get()?;
     let is_balanced = proc.tables.lock().jobs.current().is_some_and(|(job, _)| job.balance);
-    if errno != Errno::ETIMEDOUT || !is_balanced || returns.is_obstructed(key) {
+    let limit_ns = match () {
+        () if !reason.is_optional() => wait_ns() * RENEWED_WAITS,
+        () if reason.prevents_return() => wait_ns() * PATIENT_WAITS,
+        () => return Err(errno),
+    };
+    if errno != Errno::ETIMEDOUT || !is_balanced || !returns.renew(reason.key(), limit_ns) {
         return Err(errno);
     }
-    returns.forget(key);
-    returns.pause(PAUSE * net::timescale());
+    returns.pause(RENEWAL_PAUSE * net::timescale());
     Ok(())
 }
 
 impl<N: ReturnReason> Parked for Waiter<N> {
     fn parked(self: Arc<Self>, current: &CurrentTask) -> AfterPark {
         if let Some(proc) = runtime::get().ok().filter(|_| !current.exiting()) {
-            if return_home(proc, &self.0).or_else(|it| wait_on(proc, self.0.key(), it)).is_err() {
+            if return_home(proc, &self.0).or_else(|it| wait_on(proc, &self.0, it)).is_err() {
                 let process = proc.tables.lock().jobs.current().map(|(_, process)| process);
                 if let Some(process) = process.filter(|_| self.0.is_patient()) {
                     self.0.report(process, false);

@@ -28,6 +28,8 @@ pub(super) struct PendingReturn {
     /// The address space that identifies the process. A migration or an exec replaces it, so the
     /// process then starts with new state.
     _mm: WeakMm,
+    /// Unlike the next, this stays when the wait begins anew.
+    first_ns: u64,
     pub(super) since_ns: u64,
     until_ns: u64,
     /// The end of the wait for a migration that is under way.
@@ -113,6 +115,7 @@ impl PendingReturns {
                 key,
                 PendingReturn {
                     _mm: space,
+                    first_ns: now_ns,
                     since_ns: now_ns,
                     until_ns,
                     extended_ns: 0,
@@ -138,10 +141,18 @@ impl PendingReturns {
         entry.requesters.remove(thread.identity()).map(|()| entry.until_ns)
     }
 
-    /// The caller's [`PendingReturn::is_obstructed`], even if its time is over.
-    pub(super) fn is_obstructed(&self, reason: u64) -> bool {
-        let Ok(space) = current_mm() else { return true };
-        self.all.lock().get((space.id(), reason)).is_some_and(|it| it.is_obstructed)
+    /// Lets the caller's wait begin anew. Returns `false` if it is obstructed, or if its first wait
+    /// began more than `limit_ns` ago.
+    pub(super) fn renew(&self, reason: u64, limit_ns: u64) -> bool {
+        let Ok(space) = current_mm() else { return false };
+        let (now_ns, mut all) = (clock::now_ns(), self.all.lock());
+        let Some(entry) = all.get_mut((space.id(), reason)) else { return true };
+        if entry.is_obstructed || now_ns.saturating_sub(entry.first_ns) >= limit_ns {
+            return false;
+        }
+        (entry.since_ns, entry.until_ns) = (now_ns, now_ns.saturating_add(wait_ns()));
+        (entry.extended_ns, entry.retry_ns, entry.tries) = (0, 0, 0);
+        true
     }
 
     /// Sets [`PendingReturn::is_obstructed`] for the waiting processes of a job.
