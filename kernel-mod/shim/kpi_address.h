@@ -143,6 +143,7 @@ int kpi_inet_dump_unheld(struct kpi_file *beside, const struct kpi_inet *names,
 void kpi_inet_reset_on_close(void);
 /* An address has 16 bytes, and is mapped if it is one of IPv4. */
 bool kpi_inet_has_address(struct task_struct *task, const u8 *address);
+bool kpi_inet_address(struct task_struct *task, u32 index, u8 *address);
 bool kpi_inet_address_beside(struct task_struct *task, u8 *address);
 
 /* An address that a job has used on a former home, and the one that stands for it here. */

@@ -212,7 +212,9 @@ def address_of_home():
     waiting = socket.create_connection(listener.getsockname())
     receiver, sender = (socket.socket(AF_INET, SOCK_DGRAM) for _ in range(2))
     receiver.bind((home, 0))
+    sender.bind((home, 0))
     sender.connect(receiver.getsockname())
+    receiver.connect(sender.getsockname())
     for sock in pairs[0][0], pairs[1][0], waiting, sender:
         sock.send(b"before")
     port = listener.getsockname()[1]

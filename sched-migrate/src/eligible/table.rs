@@ -399,7 +399,8 @@ reasons! {
         HomeSocketOutside: Move "is a socket with a connection that leaves the job."
             "Add --reset-connections to have the job find it reset afterwards, as after a network \
             failure. Such connections move with a job that is started with --addr.";
-        HomeSocketAddress: Move "is a socket that is bound to an address which its home lacks."
+        HomeSocketAddress: Move "is bound to an address of its home, and is an unconnected UDP \
+            socket, shares its port with one on another address, or has lost that address."
             "Have the program bind to localhost or to all addresses, or start the job with --addr.";
         HomeSocketState: Move "is a socket with state that does not move: multicast, bound to a \
             device, with a filter, TLS, IPsec or timestamping, or with urgent data, errors or \

@@ -222,6 +222,17 @@ pub fn describes_machine(path: &[u8]) -> bool {
     process_entry(path).is_none_or(|(_, entry)| is_within(entry, b"net"))
 }
 
+/// Whether an open file with this path fails once its process or thread has been reaped. The lists
+/// of mounts keep their namespace instead, and a thread's views of memory keep the address space.
+pub fn ends_with_process(path: &[u8]) -> bool {
+    const OF_MEMORY: [&[u8]; 4] = [b"auxv", b"environ", b"mem", b"pagemap"];
+    let is_of_thread = path.windows(6).any(|it| it == b"/task/");
+    !describes_machine(path)
+        && process_entry(path).is_some_and(|(_, entry)| {
+            !(entry.starts_with(b"mount") || is_of_thread && OF_MEMORY.contains(&entry))
+        })
+}
+
 /// Whether an absolute path is in `/proc` or `/sys`.
 pub fn is_kernel_path(path: &[u8]) -> bool {
     is_within(path, b"/proc") || is_within(path, b"/sys")

@@ -103,6 +103,16 @@ impl Task {
         unsafe { raw::kpi_inet_has_address(self.as_raw(), mapped(address).as_ptr()) }
     }
 
+    /// The addresses of the interfaces of its network, except link-local ones of IPv6.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        (0..).map_while(|index| {
+            let mut bytes = [0; 16];
+            // SAFETY: a live task, and 16 writable bytes.
+            let exists = unsafe { raw::kpi_inet_address(self.as_raw(), index, bytes.as_mut_ptr()) };
+            exists.then(|| Ipv6Addr::from(bytes).to_canonical())
+        })
+    }
+
     /// The address of an interface of its network whose subnet contains `other`.
     pub fn address_in_subnet_of(&self, other: IpAddr) -> Option<IpAddr> {
         let mut bytes = mapped(other);

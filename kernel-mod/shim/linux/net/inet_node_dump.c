@@ -215,6 +215,49 @@ static bool node_find_address(struct net *net, struct in6_addr *address)
 	return false;
 }
 
+/* Counts `index` down past the device's addresses, until it has found that one. Under RCU. */
+static bool node_address_of(struct net_device *device, u32 *index, struct in6_addr *out)
+{
+	const struct inet6_dev *six = __in6_dev_get(device);
+	const struct in_device *four = __in_dev_get_rcu(device);
+	const struct inet6_ifaddr *own_six;
+	const struct in_ifaddr *own_four;
+
+	if (four) {
+		in_dev_for_each_ifa_rcu(own_four, four) {
+			ipv6_addr_set_v4mapped(own_four->ifa_local, out);
+			if (!(*index)--)
+				return true;
+		}
+	}
+	if (!six)
+		return false;
+	list_for_each_entry_rcu(own_six, &six->addr_list, if_list) {
+		*out = own_six->addr;
+		if (!(ipv6_addr_type(out) & IPV6_ADDR_LINKLOCAL) && !(*index)--)
+			return true;
+	}
+	return false;
+}
+
+bool kpi_inet_address(struct task_struct *task, u32 index, u8 *bytes)
+{
+	struct net *net = holon_task_get_net(task);
+	struct in6_addr address = {};
+	struct net_device *device;
+	bool is_found = false;
+
+	if (!net)
+		return false;
+	rcu_read_lock();
+	for_each_netdev_rcu(net, device)
+		is_found = is_found || node_address_of(device, &index, &address);
+	rcu_read_unlock();
+	memcpy(bytes, &address, sizeof(address));
+	put_net(net);
+	return is_found;
+}
+
 bool kpi_inet_address_beside(struct task_struct *task, u8 *bytes)
 {
 	struct net *net = holon_task_get_net(task);

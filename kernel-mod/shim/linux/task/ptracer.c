@@ -21,6 +21,7 @@ struct ptracer_task {
 struct ptracer_grant {
 	struct list_head link;
 	struct ptracer_task process, tracer; /* the tracer is zero for PR_SET_PTRACER_ANY */
+	bool is_revoked;
 };
 
 static LIST_HEAD(ptracer_grants);
@@ -61,7 +62,7 @@ static int ptracer_on_prctl(struct kprobe *probe, struct pt_regs *regs)
 {
 	const int option = regs_get_kernel_argument(regs, 0);
 	const unsigned long given = regs_get_kernel_argument(regs, 1);
-	struct ptracer_grant *grant = NULL;
+	struct ptracer_grant *grant;
 	struct pid *tracer = NULL;
 
 	if (option != PR_SET_PTRACER || !holon_in_job(current))
@@ -73,11 +74,11 @@ static int ptracer_on_prctl(struct kprobe *probe, struct pt_regs *regs)
 		if (!pid_task(tracer, PIDTYPE_PID))
 			return 0;
 	}
-	if (given)
-		grant = kmalloc(sizeof(*grant), GFP_ATOMIC);
+	grant = kmalloc(sizeof(*grant), GFP_ATOMIC);
 	if (grant) {
 		grant->process = ptracer_name(task_tgid(current));
 		grant->tracer = ptracer_name(tracer);
+		grant->is_revoked = !given;
 	}
 	ptracer_replace(task_tgid(current), grant);
 	return 0;
@@ -94,8 +95,9 @@ u32 kpi_task_ptracer(struct task_struct *task)
 	list_for_each_entry(it, &ptracer_grants, link) {
 		if (it->process.identity != task_tgid(task)->ino)
 			continue;
+		/* As Ptracer in ckpt has them. */
 		if (!it->tracer.number)
-			return U32_MAX;
+			return it->is_revoked ? U32_MAX - 1 : U32_MAX;
 		return pid_nr_ns(ptracer_find(it->tracer), task_active_pid_ns(task));
 	}
 	return 0;

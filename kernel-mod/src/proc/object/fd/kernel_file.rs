@@ -23,7 +23,10 @@ use sched_migrate::{eligible::Fact, guard::paths};
 use super::{handle, own_memory, path, Holder, ObjectKind, O_PATH};
 use crate::{
     job,
-    proc::types::tree::{Member, ProcessTree},
+    proc::{
+        runtime::rpc::lowest_version,
+        types::tree::{Member, ProcessTree},
+    },
 };
 
 /// The first cluster version that restores a job although its new home lacks one of the files.
@@ -84,10 +87,11 @@ fn path_of(file: &FileRef, info: &FileInfo) -> Option<Vec<u8>> {
 fn has_ended(file: &FileRef, info: &FileInfo, path: &[u8]) -> bool {
     info.mode & S_IFMT == S_IFREG
         && info.flags & O_PATH == 0
-        && !paths::describes_machine(path)
+        && paths::ends_with_process(path)
         && own_memory::owner(path).is_none()
         && sysview::is_gone(file)
         && sysview::real_file(file).is_some_and(|it| client::open_of(&it).is_none())
+        && lowest_version(None) >= ABSENT_VERSION
 }
 
 fn writes(info: &FileInfo) -> bool {

@@ -72,6 +72,11 @@ fn link_blocker(tree: &ProcessTree, file: &FileRef) -> Result<Option<Fact>> {
         _ if is_bound && !tree.init.as_ref().is_some_and(|it| it.has_address(own.local().ip())) => {
             return Ok(Some(Fact::HomeSocketAddress))
         }
+        // The senders name the address in each call, and would go on reaching the old home.
+        Role::Datagram if is_bound && own.peer().is_none() => {
+            return Ok(Some(Fact::HomeSocketAddress))
+        }
+        _ if is_bound && has_twin(tree, &own) => return Ok(Some(Fact::HomeSocketAddress)),
         _ if tree.sockets.resets_connections => false,
         Role::Datagram => sends_outside(tree, &own),
         // A running job is about to accept them.
@@ -80,6 +85,20 @@ fn link_blocker(tree: &ProcessTree, file: &FileRef) -> Result<Option<Fact>> {
         Role::Connecting | Role::Connection => peer_of(tree, file, &own)? == Peer::Outside,
     };
     Ok(is_outside.then_some(Fact::HomeSocketOutside))
+}
+
+/// Whether another socket has its port on an address that a new home may replace by the same one.
+fn has_twin(tree: &ProcessTree, own: &Inet) -> bool {
+    let (role, local) = (own.role(), own.local());
+    all(tree).filter_map(|file| state_of(file).ok()).any(|other| {
+        let address = other.local().ip();
+        // An IPv4 address is never replaced by 127.0.0.1.
+        let may_merge = other.is_bound_to_node() || address.is_ipv6() && address.is_loopback();
+        (other.role(), other.local().port()) == (role, local.port())
+            && address != local.ip()
+            && address.is_ipv4() == local.is_ipv4()
+            && may_merge
+    })
 }
 
 fn replaces_addresses(tree: &ProcessTree) -> bool {

@@ -80,6 +80,10 @@ pub(crate) fn addresses(tree: &ProcessTree, member: &Member) -> Result<FormerAdd
         if socket.role() != Role::Routing {
             known.add(socket.local().ip())?;
         }
+        // Its clients in the job may have been told any of them, and connect only later.
+        if socket.role() == Role::Listener && socket.local().ip().is_unspecified() {
+            member.task.addresses().try_for_each(|it| known.add(it))?;
+        }
     }
     Ok(known)
 }
