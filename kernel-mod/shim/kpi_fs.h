@@ -210,6 +210,8 @@ void kapi_inode_write_pages(void *node, struct kpi_page_run *runs, size_t count,
 void kapi_open_drop(void *open);
 void kapi_open_drop_one_way(void *open); /* does not wait for the home */
 bool kapi_open_is_confined(void *open);
+void kapi_open_invalidate(void *open); /* the cached pages of its file count as old */
+void kapi_file_share(struct kpi_file *file);
 struct kpi_file *kapi_open_proxy(void *open); /* NULL unless it is shared; no reference */
 s64 kapi_open_call(void *open, const struct kpi_op *op);
 s64 kapi_open_read(void *open, s64 pos, struct kpi_iter *to, u32 flags);

@@ -22,6 +22,8 @@ struct kpi_uncached {
 u32 kpi_uncached_job(void); /* the caller's job, or 0; takes no lock */
 /* own: finds the first uncached mapping in a range. */
 bool kpi_uncached_find(u64 address, u64 len, struct kpi_uncached *out);
+/* own: the next shared, writable mapping of holonfs in a range that is cached (fs/client_page.c). */
+struct kpi_file *kpi_cached_mapping_next(u64 *address, u64 end);
 bool kpi_holds_robust_mutex(struct task_struct *thread);
 /* own: the futex wait that restart_syscall(2) would continue, if any (task/syscall_restart.c). */
 bool kpi_restart_futex(struct kpi_restart *out);
@@ -29,7 +31,7 @@ bool kpi_restart_futex(struct kpi_restart *out);
 /* These three run in task work. The first updates the registers, or returns false for SIGBUS. */
 bool kapi_uncached_trap(struct kpi_trap *trap);
 /* A system call has failed on uncached memory. Returns whether to make it again. */
-bool kapi_uncached_call_failed(void);
+bool kapi_uncached_call_failed(const struct kpi_syscall *call);
 /* A transfer is about to continue. Returns whether it has to wait for a return home. */
 bool kapi_uncached_holds_call(const struct kpi_syscall *call);
 /* Whether a new shared mapping is uncached. With `may_begin`, it is if there is another writer. */

@@ -15,7 +15,7 @@ mod server;
 mod sysctls;
 mod wire;
 
-pub(crate) use client::{begin_grace, has_uncached_files, Contested, MigrationHooks};
+pub(crate) use client::{begin_grace, has_mapped_files, Contested, MigrationHooks};
 use holon_uapi::file as uapi;
 use kapi::{sysctl, thread::CAP_SYS_ADMIN, Global, Result};
 use netproto::{

@@ -94,13 +94,13 @@ impl Clients {
         self.for_range((0, FileId(0), 0), |_| true, call);
     }
 
-    /// Whether this node has an open proxy for a file, and is not handing that to another node.
-    pub(super) fn is_staying(&self, (holder, id): Location) -> bool {
+    /// Whether this node has a job's open proxy for a file, and is not handing it to another node.
+    pub(super) fn is_staying(&self, (holder, id): Location, job: JobId) -> bool {
         let is_staying = Cell::new(false);
         let is_it = |(slot, file, _)| slot == holder.get() && file == id;
         self.for_range((holder.get(), id, 0), is_it, |client| {
             let state = client.state.lock();
-            is_staying.set(!state.expects_user && !state.lost);
+            is_staying.set(!state.expects_user && !state.lost && client.job() == job);
         });
         is_staying.get()
     }

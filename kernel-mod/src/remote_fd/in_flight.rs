@@ -76,6 +76,10 @@ impl InFlight {
         Ok(())
     }
 
+    pub(super) fn has(&self, file: &FileRef) -> bool {
+        self.find(|it| it.file.identity() == file.identity()).is_some()
+    }
+
     /// Releases the files of a socket that has been closed.
     pub(super) fn forget(&self, socket: Location) {
         while self.remove(|it| it.socket == socket).is_some() {}

@@ -40,7 +40,12 @@ pub(crate) use handover::{
     ExportedFile, FileImport,
 };
 pub(crate) use hooks::{FsHooks, ProcessHooks, TerminalId};
-use kapi::{fd::io::WatchWorkers, module::Unloading, workqueue::WorkQueue, Result, WaitQueue};
+use kapi::{
+    fd::{file_ref::FileRef, io::WatchWorkers},
+    module::Unloading,
+    workqueue::WorkQueue,
+    Result, WaitQueue,
+};
 use netproto::Slot;
 pub(crate) use served_file::Traffic;
 pub(crate) use server::reply_from_worker;
@@ -94,6 +99,11 @@ pub(crate) fn opener_closed(opener: u64) {
     if let Some(files) = FILES.get() {
         files.exports.closed(opener);
     }
+}
+
+/// Whether a message to a proxy socket of this node carries this file of holonfs.
+pub(crate) fn is_in_flight(file: &FileRef) -> bool {
+    FILES.get().is_some_and(|files| files.in_flight.has(file))
 }
 
 /// An I/O signal can overtake the event about its file, but the handler must find the file ready.

@@ -83,6 +83,21 @@ def a_passed_file_has_one_position(s: Stage) -> None:
 
 
 @case
+def a_splice_and_appends_keep_to_the_shared_position(s: Stage) -> None:
+    connect(s.home, s.far)
+    s.far("fd = os.open('data', os.O_RDWR | os.O_CREAT); source, sink = os.pipe()")
+    s.far("if not (child := os.fork()): os._exit(os.splice(source, fd, 9))")
+    s.far("while get(f'/proc/{child}/stat').split()[2] != b'S': os.sched_yield()")
+    s.far("send(unix, fd), os.write(sink, b'ab'), os.waitpid(child, 0)[1] >> 8", (None, 2, 2))
+    s.home("fd = receive(unix); os.write(fd, b'cd')")
+    s.far("memory = mmap.mmap(os.open('data', os.O_RDONLY), 4, prot=mmap.PROT_READ); memory[0]")
+    s.far("os.write(fd, b'e'), os.lseek(fd, 0, 0), os.write(fd, b'A')", (1, 0, 1))
+    s.far("memory[:], os.pwritev(fd, [b'f'], -1, os.RWF_APPEND)", (b"Abcd", 1))
+    s.home("os.lseek(fd, 0, os.SEEK_CUR), get('data'), os.close(fd)", (6, b"Abcdef", None))
+    s.far("memory.close(); os.close(fd); os.close(source); os.close(sink)")
+
+
+@case
 def the_home_maps_a_file_from_another_node(s: Stage) -> None:
     worker = unbalanced(s)
     connect(s.home, worker)
@@ -148,8 +163,9 @@ def a_daemon_shares_the_position_with_its_parent(s: Stage) -> None:
 
 @case
 def calls_store_to_a_file_with_a_second_writer(s: Stage) -> None:
-    s.home("put('m', b'..'); put('text', b'ab'); writer = open('m', 'r+b', 0)")
-    s.far("libc = c_library(); file = open('m', 'r+b'); text = os.open('text', os.O_RDONLY)")
+    s.home("put('m', b'..'); os.mkfifo('pipe'); writer = open('m', 'r+b', 0)")
+    s.far("libc = c_library(); file = open('m', 'r+b'); text = os.open('pipe', os.O_RDWR)")
+    s.home("put('pipe', b'abcd')", 4)
     s.far("at = ctypes.c_long(libc.mmap(None, 1, 1, mmap.MAP_SHARED, file.fileno(), None))")
     s.far("libc.mprotect(at, 1, 3), libc.read(text, at, 2), libc.munmap(at, 1)", (0, 2, 0))
     s.home("writer.read()", b"ab")

@@ -26,7 +26,7 @@ pub struct Handlers {
     /// raises `SIGBUS`.
     pub trap: fn(&mut Trap) -> Result,
     /// A system call has failed with `EFAULT`. Returns whether to make it again.
-    pub call_failed: fn() -> bool,
+    pub call_failed: fn(&Syscall) -> bool,
     /// A transfer that a freeze has cut short is about to continue. Returns whether it must wait
     /// for the task work that this function has added.
     pub holds_call: fn(&Syscall) -> bool,
@@ -45,7 +45,11 @@ impl Handlers {
 pub trait UncachedOps {
     /// Whether its new shared mappings are uncached.
     fn is_uncached(&self) -> bool;
-    /// Makes them so. Fails with `ENODEV` unless the home has the file in memory.
+    /// Notes that it gets a shared mapping through which stores are possible.
+    fn note_mapping(&self);
+    /// Whether the home refuses stores through its cached mappings.
+    fn is_contested(&self) -> bool;
+    /// Makes them uncached. Fails with `ENODEV` unless the home has the file in memory.
     fn uncache(&self) -> Result;
     /// Does the same if the file has a writer on another node, and returns whether it has done so.
     fn uncache_if_contested(&self) -> bool;
@@ -87,6 +91,15 @@ pub fn locate(address: u64) -> Option<Location> {
 /// Whether any byte of a range of the caller's addresses is in an uncached mapping.
 pub fn overlaps(address: u64, len: u64) -> bool {
     find(address, len).is_some()
+}
+
+/// The files of the caller's shared, writable mappings of holonfs in a range that are cached.
+pub fn cached_files(mut address: u64, len: u64) -> impl Iterator<Item = FileRef> {
+    let end = address.saturating_add(len);
+    core::iter::from_fn(move || {
+        // SAFETY: a writable number; the shim checks the range, and returns a new reference.
+        unsafe { FileRef::from_raw(raw::kpi_cached_mapping_next(&raw mut address, end)) }
+    })
 }
 
 fn find(address: u64, len: u64) -> Option<Location> {
@@ -142,8 +155,8 @@ unsafe extern "C" fn kapi_uncached_trap(trap: *mut Trap) -> bool {
 }
 
 #[no_mangle]
-extern "C" fn kapi_uncached_call_failed() -> bool {
-    !poisoned() && HANDLERS.get().is_some_and(|it| (it.call_failed)())
+extern "C" fn kapi_uncached_call_failed(call: &Syscall) -> bool {
+    !poisoned() && HANDLERS.get().is_some_and(|it| (it.call_failed)(call))
 }
 
 /// # Safety
@@ -172,5 +185,6 @@ unsafe extern "C" fn kapi_file_maps_uncached(file: *mut raw::kpi_file, may_begin
     // SAFETY: the caller's reference is only borrowed, since the value is not dropped.
     let file = unsafe { FileRef::from_raw(file) }.map(ManuallyDrop::new);
     let ops = file.as_deref().and_then(FileRef::uncached_ops).filter(|_| !poisoned());
+    ops.inspect(|it| it.note_mapping());
     ops.is_some_and(|it| it.is_uncached() || may_begin && it.uncache_if_contested())
 }

@@ -368,6 +368,26 @@ static const struct vm_operations_struct holonfs_shared_ops = {
 	.close = holonfs_close_mapping,
 };
 
+struct kpi_file *kpi_cached_mapping_next(u64 *address, u64 end)
+{
+	struct mm_struct *mm = current->mm;
+	struct vm_area_struct *vma;
+	struct file *file = NULL;
+	struct vma_iterator vmi;
+
+	if (!mm || *address >= min(end, TASK_SIZE_MAX) || mmap_read_lock_killable(mm))
+		return NULL;
+	vma_iter_init(&vmi, mm, *address);
+	for_each_vma_range(vmi, vma, end)
+		if (vma->vm_ops == &holonfs_shared_ops && (vma->vm_flags & VM_WRITE)) {
+			file = get_file(vma->vm_file);
+			*address = vma->vm_end;
+			break;
+		}
+	mmap_read_unlock(mm);
+	return (struct kpi_file *)file;
+}
+
 /* MAP_FIXED has unmapped its range by now, and another thread could get it before the restart. */
 static enum kpi_map_when holonfs_mmap_when(void)
 {

@@ -6,9 +6,12 @@
  * Such a file has HOLONFS_SHARED_POS as its own position. The VFS passes that to ->read_iter() and
  * ->write_iter(), which can thus tell read(2) from pread(2), and stores it back unchanged.
  */
+#include <linux/file.h>
+#include <linux/splice.h>
 #include <linux/uio.h>
 
 #include "../fd/remote.h"
+#include "../task/task_work.h"
 #include "internal.h"
 
 static struct file *holonfs_proxy(struct file *file)
@@ -47,17 +50,81 @@ struct file *holonfs_proxy_for(const struct kiocb *iocb)
 	return iocb->ki_pos == HOLONFS_SHARED_POS ? holonfs_proxy(iocb->ki_filp) : NULL;
 }
 
+/* A proxy splits long writes, and knows no RWF_APPEND. An append must stay whole and at the end. */
+static bool holonfs_needs_own_append(const struct kiocb *iocb, const struct iov_iter *from)
+{
+	return (iocb->ki_flags & IOCB_APPEND) &&
+	       (!(iocb->ki_filp->f_flags & O_APPEND) ||
+		iov_iter_count(from) > HOLONFS_CHUNK_PAGES * PAGE_SIZE);
+}
+
 ssize_t holonfs_shared_write(struct file *proxy, struct kiocb *iocb, struct iov_iter *from)
 {
-	const bool has_append_flag = iocb->ki_filp->f_flags & O_APPEND;
-	ssize_t rc = 0;
+	struct inode *inode = file_inode(iocb->ki_filp);
+	struct kiocb own = *iocb;
+	ssize_t rc;
 
-	/* The home applies O_APPEND, but does not learn of RWF_APPEND. */
-	if ((iocb->ki_flags & IOCB_APPEND) && !has_append_flag)
-		rc = vfs_llseek(proxy, 0, SEEK_END);
-	if (rc >= 0)
-		rc = holon_proxy_disk_io(proxy, from, -1);
+	if (holonfs_needs_own_append(iocb, from)) {
+		own.ki_pos = 0;
+		rc = holonfs_file_fops.write_iter(&own, from);
+		if (rc > 0)
+			vfs_llseek(proxy, own.ki_pos, SEEK_SET);
+		return rc;
+	}
+	rc = holon_proxy_disk_io(proxy, from, -1);
+	/* The home's recall may arrive after the reply. */
+	if (rc > 0 && inode->i_mapping->nrpages) {
+		kapi_open_invalidate(iocb->ki_filp->private_data);
+		holonfs_drop_old_pages(inode);
+	}
 	if (rc > 0 && iocb_is_dsync(iocb))
 		rc = vfs_fsync(proxy, !(iocb->ki_flags & IOCB_SYNC)) ?: rc;
 	return rc;
+}
+
+struct holonfs_reshare {
+	struct callback_head work;
+	struct file *file;
+};
+
+static void holonfs_reshare(struct callback_head *work)
+{
+	struct holonfs_reshare *it = container_of(work, struct holonfs_reshare, work);
+
+	kapi_file_share((struct kpi_file *)it->file);
+	/* The last reference is dropped later, so the module outlives this function. */
+	fput(it->file);
+	kfree(it);
+}
+
+/*
+ * splice(2) and sendfile(2) store their position without its lock, after a wait of any length. If
+ * the file was shared meanwhile, that position has to go to the home once they have returned.
+ */
+static ssize_t holonfs_end_splice(struct file *file, ssize_t rc)
+{
+	struct holonfs_reshare *it;
+
+	if (!holonfs_proxy(file) || (current->flags & PF_KTHREAD) ||
+	    holon_task_work_is_queued(holonfs_reshare))
+		return rc;
+	it = kmalloc(sizeof(*it), GFP_KERNEL | __GFP_NOFAIL);
+	*it = (struct holonfs_reshare){ .work.func = holonfs_reshare, .file = get_file(file) };
+	if (holon_task_work_add(current, &it->work, TWA_RESUME)) {
+		fput(file);
+		kfree(it);
+	}
+	return rc;
+}
+
+ssize_t holonfs_splice_read(struct file *file, loff_t *pos, struct pipe_inode_info *pipe,
+			    size_t len, unsigned int flags)
+{
+	return holonfs_end_splice(file, copy_splice_read(file, pos, pipe, len, flags));
+}
+
+ssize_t holonfs_splice_write(struct pipe_inode_info *pipe, struct file *file, loff_t *pos,
+			     size_t len, unsigned int flags)
+{
+	return holonfs_end_splice(file, iter_file_splice_write(pipe, file, pos, len, flags));
 }

@@ -123,6 +123,10 @@ int holonfs_flush_for_change(struct inode *inode);
 void holonfs_close_after_writeback(struct inode *inode, void *open);
 struct file *holonfs_proxy_for(const struct kiocb *iocb);
 ssize_t holonfs_shared_write(struct file *proxy, struct kiocb *iocb, struct iov_iter *from);
+ssize_t holonfs_splice_read(struct file *file, loff_t *pos, struct pipe_inode_info *pipe,
+			    size_t len, unsigned int flags);
+ssize_t holonfs_splice_write(struct pipe_inode_info *pipe, struct file *file, loff_t *pos,
+			     size_t len, unsigned int flags);
 int holonfs_mmap(struct file *file, struct vm_area_struct *vma);
 /* Whether the file of an exec is on holonfs, and its home would confine it. */
 bool holonfs_is_confined(struct file *file);

@@ -56,8 +56,13 @@ static void uncached_emulate(struct pt_regs *regs, unsigned long address)
 /* A call that has ignored the fault, as MAP_POPULATE does, keeps its result. */
 static void uncached_repeat_call(struct pt_regs *regs, long number)
 {
-	if (number != -1 && syscall_get_error(current, regs) == -EFAULT &&
-	    kapi_uncached_call_failed())
+	struct kpi_syscall call;
+
+	if (number == -1 || syscall_get_error(current, regs) != -EFAULT)
+		return;
+	holon_syscall_read(regs, &call);
+	call.number = number;
+	if (kapi_uncached_call_failed(&call))
 		holon_syscall_rewind(regs, number);
 }
 

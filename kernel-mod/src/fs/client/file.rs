@@ -218,7 +218,7 @@ impl File {
     pub(super) fn may_store(&self) -> Result {
         let Entry { mount, handle, .. } = &*self.entry;
         // A home of release 0.3.0 would permit it.
-        if self.proxy.get().is_some() {
+        if self.entry.shared_writers.load(Ordering::Acquire) != 0 {
             return Err(Errno::ENODEV);
         }
         let now = self.entry.recalls() + 1;
@@ -346,9 +346,9 @@ impl FileOps for File {
         let operations = proxy::operations_of(&shared).ok_or(Errno::EIO)?;
         operations.llseek(info.pos as i64, SEEK_SET)?;
         operations.change_flags(&shared, O_APPEND | O_NONBLOCK, info.flags)?;
-        // There is one already if a `sendfile` has overwritten the position that marks the file.
-        let _ = self.proxy.set(shared);
-        if self.writes {
+        // There is one already if a `splice` has overwritten the position that marks the file.
+        if self.proxy.set(shared).is_ok() && self.writes {
+            self.entry.shared_writers.fetch_add(1, Ordering::AcqRel);
             // The home sends no recall for what this mount does.
             self.entry.drop_pages();
             mapping::contest(mount, *handle);
@@ -427,6 +427,9 @@ impl Drop for File {
         let Entry { mount, handle, was_locked, .. } = &*self.entry;
         if *self.stores_at.get_mut() != 0 {
             mount.end_stores(*handle);
+        }
+        if self.writes && self.proxy.get().is_some() {
+            self.entry.shared_writers.fetch_sub(1, Ordering::AcqRel);
         }
         if *self.uncached.is_mapped_read_only.get_mut() {
             mount.read_only.remove(*handle, self.writes);

@@ -48,6 +48,8 @@ pub(super) struct Entry {
     pub(super) was_locked: AtomicBool,
     /// A process on this node has changed its mode, so it may have become executable.
     pub(super) was_chmoded: AtomicBool,
+    /// The number of its writable open files that have been shared with other nodes.
+    pub(super) shared_writers: AtomicU32,
     /// This node has no file with the same path and content.
     pub(super) lacks_local_copy: AtomicBool,
     /// The lease on the directory's mode and owner came with this mount's own change.
@@ -87,6 +89,7 @@ impl Entry {
             kind,
             was_locked,
             was_chmoded,
+            shared_writers: 0.into(),
             lacks_local_copy,
             has_own_change,
             lookups,

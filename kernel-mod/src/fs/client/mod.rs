@@ -30,7 +30,7 @@ use mount::Mount;
 use netproto::Slot;
 pub(super) use recall_thread::recall;
 use sched_migrate::table::Table;
-pub(crate) use uncached::has_uncached_files;
+pub(crate) use uncached::has_mapped_files;
 
 use crate::net::rpc::RpcTable;
 

@@ -10,22 +10,24 @@ use vm_remote::uncached::Budget;
 use super::{calls::RequestArgs, file::File, inode::Entry, mapping};
 use crate::{fs::counters, net};
 
-/// The number of uncached open files of a job on this node, and of other jobs with the same hash.
+/// The number of a job's open files on this node that have had a shared, writable mapping, together
+/// with those of other jobs with the same hash.
 fn files_of(job: u32) -> &'static AtomicU32 {
     static COUNTS: [AtomicU32; 251] = [const { AtomicU32::new(0) }; 251];
     &COUNTS[job as usize % COUNTS.len()]
 }
 
-/// Whether a job may have uncached mappings. If not, its system calls need not search for one.
-pub(crate) fn has_uncached_files(job: u32) -> bool {
+/// Whether a job may have shared, writable mappings. If not, its system calls need not search them.
+pub(crate) fn has_mapped_files(job: u32) -> bool {
     files_of(job).load(Ordering::Acquire) != 0
 }
 
 /// The state that every open file has for this purpose.
 #[derive(Default)]
 pub(super) struct Uncached {
-    /// The job that it is counted for, or 0 while its mappings are cached.
+    /// The job that it is counted for, or 0 until it is mapped.
     job: AtomicU32,
+    is_enabled: AtomicBool,
     /// The state of its [`Budget`]. Concurrent accesses may count as one.
     settled_at_ns: AtomicU64,
     /// It counts among the mount's [`super::read_only::ReadOnlyMappings`].
@@ -34,7 +36,7 @@ pub(super) struct Uncached {
 
 impl Uncached {
     fn is_enabled(&self) -> bool {
-        self.job.load(Ordering::Acquire) != 0
+        self.is_enabled.load(Ordering::Acquire)
     }
 
     fn budget(&self) -> Budget {
@@ -44,7 +46,7 @@ impl Uncached {
 
 impl Drop for Uncached {
     fn drop(&mut self) {
-        if self.is_enabled() {
+        if *self.job.get_mut() != 0 {
             files_of(*self.job.get_mut()).fetch_sub(1, Ordering::Release);
         }
     }
@@ -55,17 +57,27 @@ impl UncachedOps for File {
         self.uncached.is_enabled()
     }
 
+    fn note_mapping(&self) {
+        let job = self.entry.mount.job;
+        // It has to be counted before another thread can map it.
+        files_of(job).fetch_add(1, Ordering::Release);
+        if self.uncached.job.swap(job, Ordering::AcqRel) != 0 {
+            files_of(job).fetch_sub(1, Ordering::Release);
+        }
+    }
+
+    fn is_contested(&self) -> bool {
+        self.may_store() == Err(Errno::ENODEV)
+    }
+
     fn uncache(&self) -> Result {
         let Entry { mount, handle, .. } = &*self.entry;
         if self.uncached.is_enabled() {
             return Ok(());
         }
         self.request_value(Op::UNCACHE, Default::default())?;
-        // It has to be counted before another thread can map it.
-        files_of(mount.job).fetch_add(1, Ordering::Release);
-        if self.uncached.job.swap(mount.job, Ordering::AcqRel) != 0 {
-            files_of(mount.job).fetch_sub(1, Ordering::Release);
-        }
+        self.note_mapping();
+        self.uncached.is_enabled.store(true, Ordering::Release);
         // The home sends no recall for what this mount does.
         self.entry.drop_pages();
         mapping::contest(mount, *handle);
@@ -74,9 +86,7 @@ impl UncachedOps for File {
 
     fn uncache_if_contested(&self) -> bool {
         let Entry { mount, handle, .. } = &*self.entry;
-        mapping::may_uncache(mount, *handle)
-            && self.may_store() == Err(Errno::ENODEV)
-            && self.uncache().is_ok()
+        mapping::may_uncache(mount, *handle) && self.is_contested() && self.uncache().is_ok()
     }
 
     fn access(&self, request: (u32, [u64; 4])) -> Result<u64> {

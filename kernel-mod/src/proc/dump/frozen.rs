@@ -60,6 +60,7 @@ use crate::{
             tree::{Member, ProcessTree},
         },
     },
+    remote_fd,
 };
 
 /// The most changes to the address space layout that a freeze image may carry.
@@ -248,7 +249,8 @@ pub(crate) fn note_private_files(outgoing: &Outgoing, members: &ProcessTree) -> 
 fn discount_own_references(outgoing: &Outgoing, members: &mut ProcessTree) {
     let (private, ProcessTree { all, sharing, .. }) = (outgoing.private_files.lock(), members);
     for file in all.iter().flat_map(files).filter(|it| private.get(it.identity()).is_some()) {
-        if !sharing.is_private(file) && !file.is_open_outside(outgoing.scope()) {
+        let is_used = || file.is_open_outside(outgoing.scope()) || remote_fd::is_in_flight(file);
+        if !sharing.is_private(file) && !is_used() {
             sharing.set_private(file);
         }
     }

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use ckpt::limits::VMAS_MAX;
 use kapi::{
     alloc::collected,
+    fd::file_ref::FileRef,
     fs::client,
     mm::{
         uncached::{self, Handlers, Trap},
@@ -37,22 +38,35 @@ use crate::{
 pub(super) const ACCESSIBLE: u64 = vm_flags::READ | vm_flags::WRITE | vm_flags::EXEC;
 
 pub(crate) fn register() {
-    Handlers { trap, call_failed: || return_home(Need::Required), holds_call }.register();
+    Handlers { trap, call_failed, holds_call }.register();
+}
+
+/// A call that [`enter`] has let through can still find a cached mapping contested. If it may have
+/// consumed data by then, repeating it would hide the loss.
+fn call_failed(call: &syscall_guard::Syscall) -> bool {
+    let call = Syscall { number: call.number, args: call.args };
+    check(&call, &Cached(|_| true)) != Some(Use::Buffer) && return_home(Need::Required)
+}
+
+/// Whether a call of a balanced job has a buffer in a cached mapping to which it must not store.
+fn has_contested_buffer(call: &Syscall) -> bool {
+    let is_contested = |file: &FileRef| file.uncached_ops().is_some_and(|it| it.is_contested());
+    syscall_guard::is_guarded() && check(call, &Cached(is_contested)) == Some(Use::Buffer)
 }
 
 /// A transfer that began at home cannot be repeated, so it must not fail on its buffer.
 fn holds_call(call: &syscall_guard::Syscall) -> bool {
-    fs::has_uncached_files(uncached::current_job())
+    fs::has_mapped_files(uncached::current_job())
         && check(&Syscall { number: call.number, args: call.args }, &OwnMemory) == Some(Use::Buffer)
         && return_home(Need::Required)
 }
 
 /// Decides on a system call. `None` if it has nothing to do with uncached memory.
 pub(super) fn enter(current: &Current, call: &Syscall) -> Option<Action> {
-    if !fs::has_uncached_files(uncached::current_job()) {
+    if !fs::has_mapped_files(uncached::current_job()) {
         return None;
     }
-    match check(call, &OwnMemory)? {
+    match check(call, &OwnMemory).or_else(|| has_contested_buffer(call).then_some(Use::Buffer))? {
         Use::Wait(word, timeout) => Some(futex::wait(current, word, timeout)),
         Use::Wake(word) => Some(futex::wake(current, word)),
         Use::Restart => futex::resume_wait(current),
@@ -70,6 +84,19 @@ impl AddressSpace for OwnMemory {
     fn word(&self, address: u64) -> Option<u64> {
         // A fault would queue task work, which keeps a deferred call from ever running.
         (!self.is_uncached(address, 8)).then(|| uaccess::read(address).ok())?
+    }
+}
+
+/// The caller's memory, in which the cached mappings of some files count as uncached.
+struct Cached(fn(&FileRef) -> bool);
+
+impl AddressSpace for Cached {
+    fn is_uncached(&self, address: u64, len: u64) -> bool {
+        uncached::cached_files(address, len).any(|file| self.0(&file))
+    }
+
+    fn word(&self, address: u64) -> Option<u64> {
+        OwnMemory.word(address)
     }
 }
 

@@ -16,6 +16,7 @@ use kapi::{
 use netproto::{msg::socket::PassedFile, FileId};
 
 use super::rights::{describe, pass};
+use crate::job;
 use crate::remote_fd::{
     client::Client,
     handover::{slot_of, ExportedFile},
@@ -91,7 +92,7 @@ impl Outgoing {
         Ok(Self { passed, _exported: exported, kept })
     }
 
-    /// The message is in the receiver's queue.
+    /// The message is in the receiver's queue, or may be.
     pub(super) fn confirm(mut self) {
         self.kept.0.clear();
     }
@@ -102,7 +103,10 @@ impl Outgoing {
 fn keep(socket: &Client, all: &[FileRef], find_peer: &dyn Fn() -> Option<FileId>) -> Result<Kept> {
     let unshared = all.iter().filter(|it| is_unshared(it));
     let unshared = collected(unshared.map(|it| Ok((it, original_of(it)?))))?;
-    let files = files()?;
+    // The open file belongs to the mount of the sender's job, and ends with that.
+    let (files, Some((job, _))) = (files()?, job::current_job()) else {
+        return Ok(Kept::default());
+    };
     for _ in (0..TRIES_MAX).filter(|_| !unshared.is_empty()) {
         let (before, mut kept) = (files.in_flight.departures(), Kept::default());
         let Some(peer) = find_peer().map(|id| (socket.session.slot, id)) else { break };
@@ -110,7 +114,7 @@ fn keep(socket: &Client, all: &[FileRef], find_peer: &dyn Fn() -> Option<FileId>
         let added = unshared.iter().try_for_each(|(file, original)| {
             files.in_flight.keep(peer, *original, file).map(|()| kept.0.push((peer, *original)))
         });
-        if added.is_err() || !files.clients.is_staying(peer) {
+        if added.is_err() || !files.clients.is_staying(peer, job) {
             break;
         }
         if files.in_flight.departures() == before {

@@ -78,12 +78,13 @@ fn request(proxy: &Client, call: Call<'_>, passed: &[PassedFile]) -> Result<Outc
 #[inline(never)]
 fn send_files(proxy: &Client, call: Call<'_>) -> Result<Outcome> {
     let outgoing = Outgoing::new(proxy, call.files, &|| local_peer(proxy, call))?;
-    let outcome = request(proxy, call, &outgoing.passed)?;
-    // A stream drops the files of a message without data.
-    if outcome.value != 0 || !proxy.is_stream_socket() {
+    let outcome = request(proxy, call, &outgoing.passed);
+    // A stream drops the files of a message without data. A killed sender gets no reply.
+    let is_sent = |it: &Outcome| it.value != 0 || !proxy.is_stream_socket();
+    if outcome.as_ref().map_or_else(|_| kapi::thread::fatal_signal_pending(), is_sent) {
         outgoing.confirm();
     }
-    Ok(outcome)
+    outcome
 }
 
 /// The socket that would receive a message, if only this node uses it.

@@ -1,7 +1,13 @@
 //! The entry points that the holonfs shims call. The shims keep a boxed node or open file as an
 //! opaque pointer, and pass it by value when they release it.
 
-use core::{ffi::c_void, marker::PhantomData, mem::MaybeUninit, ptr::NonNull, slice};
+use core::{
+    ffi::c_void,
+    marker::PhantomData,
+    mem::{ManuallyDrop, MaybeUninit},
+    ptr::NonNull,
+    slice,
+};
 
 use rust_alloc::boxed::Box;
 
@@ -9,7 +15,10 @@ use super::{Attr, Call, Content, Entries, FileOps, InodeOps, PageRun, SuperBlock
 use crate::{
     alloc::boxed,
     errno::{to_code, Errno, Result},
-    fd::proxy::{operations_of, to_value, Buffers},
+    fd::{
+        file_ref::FileRef,
+        proxy::{operations_of, to_value, Buffers},
+    },
     raw,
 };
 
@@ -195,7 +204,7 @@ extern "C" fn kapi_inode_stream(
 ) -> i32 {
     to_code(node.stream(op.call()).and_then(|file| {
         operations_of(&file).ok_or(Errno::EIO)?;
-        out.write(core::mem::ManuallyDrop::new(file).as_raw());
+        out.write(ManuallyDrop::new(file).as_raw());
         Ok(())
     }))
 }
@@ -234,6 +243,21 @@ extern "C" fn kapi_open_drop_one_way(mut open: Box<BoxedFile>) {
 #[no_mangle]
 extern "C" fn kapi_open_is_confined(open: &BoxedFile) -> bool {
     open.is_confined()
+}
+
+#[no_mangle]
+extern "C" fn kapi_open_invalidate(open: &BoxedFile) {
+    open.invalidate();
+}
+
+/// # Safety
+/// The caller has a reference to `file`.
+#[no_mangle]
+unsafe extern "C" fn kapi_file_share(file: *mut raw::kpi_file) {
+    // SAFETY: the caller's reference is only borrowed, since the value is not dropped.
+    let file = unsafe { FileRef::from_raw(file) }.map(ManuallyDrop::new);
+    // It fails only if the caller is killed, or the home is lost.
+    let _ = file.as_deref().map(super::share);
 }
 
 #[no_mangle]
