@@ -151,18 +151,18 @@ impl ProcessIds {
     }
 }
 
-/// The parent in the entry for a session leader that has exited.
+/// The parent in the entry for a session leader that has been reaped.
 const LOST: Pid = Pid(0);
 
 /// Gives each orphan the parent from which it inherits its session in a restore. That is the root,
-/// which comes first, or the session's leader. One that has exited gets an entry at the end, for
+/// which comes first, or the session's leader. One that was reaped gets an entry at the end, for
 /// the temporary process that takes its place. An orphan whose session cannot be recreated keeps
 /// [`INIT`].
-pub fn adopt_orphans(all: &mut Vec<ProcessIds>, zombies: &[Pid]) -> Result<(), TryReserveError> {
+pub fn adopt_orphans(all: &mut Vec<ProcessIds>) -> Result<(), TryReserveError> {
     for index in 1..all.len() {
         let (root, ProcessIds { pid, parent, session, .. }) = (all[0], all[index]);
         let is_of_root = [pid, root.session].contains(&session);
-        if parent != INIT || !is_of_root && (session <= INIT || zombies.contains(&session)) {
+        if parent != INIT || !is_of_root && session <= INIT {
             continue;
         }
         all[index].parent = if is_of_root { root.pid } else { session };

@@ -232,11 +232,11 @@ fn orphans_inherit_their_sessions() {
         let [pid, parent, group, session] = ids.map(Pid);
         ProcessIds { pid, parent, group, session }
     };
-    // The root, its child that leads a session, and its zombie that leads another.
-    let known = [[9, 1, 9, 9], [10, 9, 10, 10], [11, 9, 11, 11]].map(ids);
+    // The root, and its child that leads a session.
+    let known = [[9, 1, 9, 9], [10, 9, 10, 10]].map(ids);
     let parent_of = |orphan| {
         let mut all = [&known[..], &[ids(orphan)]].concat();
-        tree::adopt_orphans(&mut all, &[Pid(11)]).expect("memory");
+        tree::adopt_orphans(&mut all).expect("memory");
         let it = all[known.len()];
         it.can_be_rebuilt(&all).then(|| (it.parent.0, it.is_in_group_of_lost_leader(&all)))
     };
@@ -244,6 +244,5 @@ fn orphans_inherit_their_sessions() {
     assert_eq!(parent_of([20, 1, 20, 20]), Some((9, false)));
     assert_eq!(parent_of([20, 1, 10, 10]), Some((10, false)));
     assert_eq!(parent_of([20, 1, 15, 15]), Some((15, true)));
-    assert_eq!(parent_of([20, 1, 11, 11]), None);
     assert_eq!(parent_of([20, 1, 20, 1]), None);
 }

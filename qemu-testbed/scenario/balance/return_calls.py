@@ -216,7 +216,7 @@ def with_daemon(leaves: str, is_caller: bool) -> object:
         up.send((result, os.getppid(), before == (os.getpgrp(), os.getsid(0))))
 
     def parent() -> None:
-        if leaves == "lost session":
+        if leaves in ("lost session", "zombie session"):
             os.setsid()
         if leaves == "lost group":
             os.setpgid(0, 0)
@@ -226,10 +226,11 @@ def with_daemon(leaves: str, is_caller: bool) -> object:
     child = forked(parent)
     up.receive()
     os.kill(child, signal.SIGKILL)
-    os.waitpid(child, 0)
+    stays = leaves == "zombie session"
+    os.waitid(os.P_PID, child, os.WEXITED | (os.WNOWAIT if stays else 0))
     result = None if is_caller else needs_home()
     down.send()
-    return result, up.receive(), shared.memory[0]
+    return result, up.receive(), shared.memory[0], stays and os.waitpid(child, 0)[1]
 
 
 class Family:

@@ -19,8 +19,8 @@ GROUPS = {
                "set_id_without_return()"],
     "daemons": ["with_daemon('session', False)", "with_daemon('lost session', False)",
                 "with_daemon('lost session', True)", "with_daemon('lost group', True)",
-                "with_orphans_of_killed_root()", "finds_moved_relatives()",
-                "keeps_ids_free()", "with_passing_blocker()"],
+                "with_daemon('zombie session', False)", "with_orphans_of_killed_root()",
+                "finds_moved_relatives()", "keeps_ids_free()", "with_passing_blocker()"],
 }
 # A wait for the home lasts this long if the call could also run in place.
 SHORT_WAIT_S = 10 * TIMESCALE

@@ -35,7 +35,8 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Option<
     // Of the files that this node has opened, only a socket pair can move with the flag.
     let sets_flag = matches!((call, second), (Call::fcntl, F_SETFL) | (Call::ioctl, FIOASYNC));
     let stays = || caller.descriptor(fd, None).is_some_and(|it| it.kind != FileType::Socket);
-    (sets_flag && caller.is_balanced() && stays()).then_some(Verdict::PreferHome(Cause::Pins))
+    let pins = Verdict::PreferHome(Cause::Pins);
+    (sets_flag && caller.is_balanced() && stays()).then_some(pins)
 }
 
 /// The verdict if the call gives a file an owner that this node's kernel may not find by its ID.

@@ -203,8 +203,8 @@ impl Export {
         core::iter::successors(after(0), move |last| after(last.key.0)).map(|it| it.path())
     }
 
-    /// Fails with `ENFILE` before a file is created, so that its caller can repeat that at home. The
-    /// margin is for the requests that other workers are serving.
+    /// Fails with `ENFILE` before a file is created, so that its caller can repeat that at home.
+    /// The margin is for the requests that other workers are serving.
     pub(super) fn check_room(&self) -> Result {
         const MARGIN: usize = 256;
         let Tables { opens, handles, .. } = &*self.tables.lock();

@@ -140,9 +140,7 @@ fn add_all(
         return Err(Errno::E2BIG);
     }
     let mut standings = collected(processes.iter().map(|it| Ok(actual_ids(&it[0]))))?;
-    let zombies = processes.iter().filter(|it| it[0].is.life == relatives::ZOMBIE);
-    let zombies = collected(zombies.map(|it| Ok(Pid(it[0].is.pid))))?;
-    ckpt::tree::adopt_orphans(&mut standings, &zombies)?;
+    ckpt::tree::adopt_orphans(&mut standings)?;
     let shared = Task::shared_by(&collected(processes.iter().map(|it| Ok(it[0].task.clone())))?)?;
     for (threads, shared) in processes.iter().zip(shared) {
         match add(tree, root, (threads, shared), &standings, init, is_away) {
@@ -207,8 +205,8 @@ fn add(
     let process = GlobalPid::new(root.job.0, is.pid);
     let parent = if process == root { Pid(0) } else { Pid(is.parent) };
     if is.life == relatives::OUTLIVED {
-        tree.structural_blocker =
-            Some((Fact::MainThreadExited, if process == root { 0 } else { task.pid_here() }));
+        let culprit = if process == root { 0 } else { task.pid_here() };
+        tree.structural_blocker = Some((Fact::MainThreadExited, culprit));
         return Ok(());
     }
     let place = *all.iter().find(|it| it.pid == process.pid).ok_or(Errno::ESRCH)?;
@@ -216,9 +214,9 @@ fn add(
     let is_group_leaderless = !is_whole_job && is_group_leaderless(tree, &place, all);
     if process != root {
         let forker = if parent == INIT { root.pid } else { parent };
-        let keeps_thread = !tree.must_return;
-        let has_stayed =
-            parent != INIT && tree.former_group.is_some_and(|it| place.has_stayed_in(it, all));
+        let culpable = |fact| (fact, task.pid_here());
+        let (former, keeps_thread) = (tree.former_group, !tree.must_return);
+        let has_stayed = parent != INIT && former.is_some_and(|it| place.has_stayed_in(it, all));
         let Some(parent) = tree.all.iter_mut().find(|it| it.process.pid == forker) else {
             return tree.structural_blocker.map(drop).ok_or(Errno::ESRCH);
         };
@@ -227,9 +225,8 @@ fn add(
             let has_group = place.is_born_in_group(all)
                 || has_stayed && forker != root.pid
                 || is_group_leaderless && parent.task.group() == is.group;
-            if let Some(fact) = child_blocker(threads, has_group || is_whole_job, keeps_thread) {
-                tree.structural_blocker = Some((fact, task.pid_here()));
-            }
+            let fact = child_blocker(threads, has_group || is_whole_job, keeps_thread);
+            tree.structural_blocker = fact.map(culpable).or(tree.structural_blocker);
             parent.zombies.try_reserve(1)?;
             parent.zombies.push(usage::zombie(first));
             return Ok(());
@@ -242,9 +239,8 @@ fn add(
             return Err(Errno::ESRCH);
         }
         let has_group = has_stayed || is_group_leaderless || place.can_be_rebuilt(all);
-        if let Some(fact) = child_blocker(threads, has_group || is_whole_job, keeps_thread) {
-            tree.structural_blocker = Some((fact, task.pid_here()));
-        }
+        let fact = child_blocker(threads, has_group || is_whole_job, keeps_thread);
+        tree.structural_blocker = fact.map(culpable).or(tree.structural_blocker);
     }
     let snapshot = snapshot::of_process(task, init, shared)?;
     // In the middle of an exec, the address space is incomplete.

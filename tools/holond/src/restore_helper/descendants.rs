@@ -172,6 +172,11 @@ pub(super) fn make_zombie(
         // The module makes the task exit during this call.
         return device.image_attach(image).and(Err(Errno::EINVAL));
     };
+    wait_for_zombie(child, zombie)
+}
+
+/// Waits until a child has exited as the zombie did, without reaping it.
+pub(super) fn wait_for_zombie(child: Pid, zombie: &Zombie) -> nix::Result<()> {
     let status = i32::from(zombie.status);
     let ended = waitid(Id::Pid(child), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
     match ended == WaitStatus::from_raw(child, status) {

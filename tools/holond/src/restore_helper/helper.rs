@@ -1,7 +1,7 @@
 //! The main sequence of a restore helper, from reading the manifest to the final exec.
 
 use super::program::Program;
-use super::{context, descendants, directory, forest, rights};
+use super::{context, descendants, directory, forest, orphans, rights};
 use crate::host::sys;
 use crate::kernel::process::Image;
 use crate::kernel::Device;
@@ -75,6 +75,9 @@ fn become_process(
     raise(device, own_fd_min(manifest)).map_err(failed_at(Step::Files))?;
     context::begin(manifest, place).map_err(failed_at(Step::Creds))?;
     for zombie in manifest.memory().iter().flat_map(|memory| &memory.process_state.zombies) {
+        if !is_whole_job && orphans::has_forked(&members, zombie) {
+            continue;
+        }
         descendants::make_zombie(device, image.id, zombie, is_whole_job)
             .map_err(failed_at(Step::Fork))?;
     }

@@ -1,9 +1,10 @@
 //! Forks the restore helpers of a tree's orphans, through temporary parents. These also stand in
 //! for the leaders of sessions and process groups that have exited.
 
-use super::descendants::{fork, lead, lead_group};
+use super::descendants::{fork, lead, lead_group, wait_for_zombie};
 use crate::host::sys;
 use crate::kernel::Device;
+use ckpt::object::process_state::Zombie;
 use ckpt::object::subject::Subject;
 use ckpt::tree::INIT;
 use ckpt::Manifest;
@@ -34,7 +35,13 @@ impl Orphans<'_> {
         };
         each_set(&all, lost_session, |session, set| match session {
             None => self.fork_groups(set),
-            Some(_) => self.through(session, || setsid().and_then(|_| self.fork_groups(set))),
+            Some(leader) => {
+                let body = || setsid().and_then(|_| self.fork_groups(set));
+                match zombies(&self.members[own]).find(|it| it.pid == leader) {
+                    Some(zombie) => self.through_zombie(zombie, body),
+                    None => self.through(session, body),
+                }
+            }
         })
     }
 
@@ -42,11 +49,13 @@ impl Orphans<'_> {
         &self.members[index].subject
     }
 
-    /// The other process of the tree that leads the session of this one.
+    /// The other process of the tree that leads the session of this one, or whose zombie does.
     fn leader_of(&self, index: usize) -> Option<usize> {
         let session = self.subject(index).session_pid;
-        let leader = self.members.iter().position(|it| it.subject.process.pid == session);
-        leader.filter(|it| *it != index)
+        let leads = |it: &Manifest| {
+            it.subject.process.pid == session || zombies(it).any(|zombie| zombie.pid == session)
+        };
+        self.members.iter().position(leads).filter(|it| *it != index)
     }
 
     fn fork_groups(&self, all: &[usize]) -> Forked {
@@ -76,6 +85,19 @@ impl Orphans<'_> {
         write(&tell, b".").map(|_| Some(index))
     }
 
+    /// Like [`Self::through`], but the child remains as this zombie.
+    fn through_zombie(&self, zombie: &Zombie, body: impl FnOnce() -> Forked) -> Forked {
+        match fork(self.device, self.image, zombie.pid.0)? {
+            ForkResult::Parent { child } => wait_for_zombie(child, zombie).map(|()| None),
+            ForkResult::Child => match body() {
+                helper @ Ok(Some(_)) => helper,
+                // The module makes the task exit during this call.
+                Ok(None) => self.device.image_attach(self.image).and(Err(Errno::EINVAL)),
+                Err(errno) => Err(errno),
+            },
+        }
+    }
+
     /// Runs `body` in a temporary child, which has this PID if one is given.
     fn through(&self, pid: Option<Pid>, body: impl FnOnce() -> Forked) -> Forked {
         let forked = match pid {
@@ -94,6 +116,16 @@ impl Orphans<'_> {
             other => std::process::exit(other.map_or_else(|errno| errno as i32, |_| 0)),
         }
     }
+}
+
+fn zombies(member: &Manifest) -> impl Iterator<Item = &Zombie> {
+    member.memory().into_iter().flat_map(|memory| &memory.process_state.zombies)
+}
+
+/// Whether a zombie leads the session of an orphan, and so has been forked together with that.
+pub(super) fn has_forked(members: &[Manifest], zombie: &Zombie) -> bool {
+    let mut others = members.iter().skip(1).map(|it| &it.subject);
+    others.any(|it| it.parent_pid == INIT && it.session_pid == zombie.pid)
 }
 
 /// Calls `fork` for each set of processes with the same key, until it returns in a new helper.
