@@ -281,7 +281,7 @@ def main() -> None:
     add("--replay", action="append", default=[], metavar="CALLS", help="separated by semicolons")
     add("--replay-file", dest="replay", action="extend", type=replays, help="several such lists")
     add("--complete", action="store_true", help="fail unless each rare case has occurred")
-    add("--seconds", type=float, default=1500, help="begin no seed or reduction after this time")
+    add("--seconds", type=float, default=900, help="begin no seed or reduction after this time")
     add("--share", type=float, default=1, help="the part of that time in which seeds may begin")
     add("--lanes", type=int, default=4, help="how many families run at once")
     add("--verbose", action="store_true", help="also show each failure before it is reduced")

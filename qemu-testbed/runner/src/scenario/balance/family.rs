@@ -17,18 +17,39 @@ const FEW: Range<u64> = 0..20;
 const PART: u64 = 100;
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("balance-family", |cluster| run(cluster, FEW)),
+    quick("balance-family", |cluster| search(cluster, FEW)),
     long("balance-families", |cluster| {
         let first = cluster.seed().saturating_sub(1) * PART;
-        run(cluster, first..first + PART)
+        search(cluster, first..first + PART)
+    })
+    .packaged(),
+    long("balance-families-found", |cluster| {
+        drive(cluster, "--replay-file /var/tmp/family/found.txt")
     })
     .packaged(),
 ];
 
-fn run(cluster: &Cluster, seeds: Range<u64>) -> Result<()> {
-    let words = format!("family/driver.py --seeds {}-{} --complete", seeds.start, seeds.end - 1);
+fn search(cluster: &Cluster, seeds: Range<u64>) -> Result<()> {
+    drive(cluster, &format!("--seeds {}-{} --complete", seeds.start, seeds.end - 1))
+}
+
+fn drive(cluster: &Cluster, options: &str) -> Result<()> {
+    let words = format!("family/driver.py {options}");
     let output = cluster.capture(1, &script(cluster, &words)?)?;
     String::from_utf8_lossy(&output.stdout).lines().for_each(ui::note);
     ensure!(output.status.success(), "{words}:\n{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn a_failure_is_reduced_to_the_calls_that_it_needs() -> Result<()> {
+        let script = crate::place::repo().join("qemu-testbed/scenario/family/test_reduce.py");
+        crate::process::output(Command::new("python3").arg("-B").arg(script)).map(drop)
+    }
 }
