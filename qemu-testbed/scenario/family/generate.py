@@ -14,7 +14,7 @@ FILES = ["file", "unlinked", "shm", "shm-unlinked", "memfd"]
 KINDS = [*FILES, "directory", "path", "pipe", "fifo", "pair", "unix", "listener", "tcp", "eventfd",
          "epoll", "timerfd", "pidfd", "pty", "inotify", "signalfd"]
 STREAMS = ["pipe", "fifo", "pair", "unix", "tcp"]
-CALLS, MEMBERS_MAX = 60, 5
+CALLS, MEMBERS_MAX = 65, 5
 RW = "PROT_READ|PROT_WRITE"
 
 
@@ -199,8 +199,10 @@ class Family:
             for file in [it for it in self.members[who].fds if self.kind[it] in FILES][-1:]:
                 calls.append(self.pick(f"sendfile {fd} {file} 300", f"splice {fd} {file} 300"))
             is_pipe = kind in ("pipe", "fifo")
-            rare = f"reopen {fd} {{}} O_RDWR" if is_pipe else f"shutdown {fd} SHUT_WR"
-            return [*calls * 3, f"poll {fd}", rare]
+            of_pipes = (f"reopen {fd} {{}} O_RDWR", f"tee {fd} {other} 300", f"vmsplice {fd}")
+            rare = [self.pick(*of_pipes) if is_pipe else f"shutdown {fd} SHUT_WR",
+                    self.pick(f"poll {fd}", f"flock {fd} LOCK_EX", f"chmod {fd} {0o640}")]
+            return calls * 3 + rare
         if kind in ("directory", "path"):
             return [f"openat {fd} {{}} a O_RDWR|O_CREAT", f"list {fd}", f"fchdir {fd}",
                     f"flock {fd} LOCK_EX", f"rmdir {place}", f"unlink {place}",
@@ -312,7 +314,8 @@ class Family:
         return self.pick("setsid", "setpgid 0 0", f"close {fd}", f"flock {fd} LOCK_EX", *sends,
                          f"open {name} shm/a O_RDWR|O_CREAT", f"memfd {name} 0", f"fchdir {fd}",
                          f"listen {name} disk/{self.name('s')} SOCK_STREAM",
-                         "prctl PR_SET_PDEATHSIG SIGORPHANED", f"priority {self.anyone()}")
+                         "prctl PR_SET_PDEATHSIG SIGORPHANED", f"priority {self.anyone()}",
+                         f"pty {name} {self.name('f')}", "semget")
 
     def bear(self, who: str) -> str:
         mine, ends = self.members[who], []
@@ -340,16 +343,17 @@ class Family:
         else:
             self.do(killer, f"kill {who} {self.pick('SIGKILL', 'SIGTERM')}")
         del self.members[who]
-        if self.chance(75):
+        # The results also call the init p0, which has waited by itself.
+        if self.chance(75) and (parent != "p0" or who == "p1"):
             self.do(parent, f"wait {who}")
         for name, it in self.members.items():
             if it.parent == who:
-                self.do(name, "ids")
+                it.parent = self.do(name, "ids").split()[0].removeprefix("parent=")
                 self.do(name, "signals")
 
-    def signal(self, who: str) -> None:
+    def signal(self, who: str, words: str = "") -> None:
         other = self.anyone()
-        words = self.pick(f"kill {other}", f"sigqueue {other}", f"killpg {other}", "killpg 0")
+        words = words or self.pick(f"kill {other}", f"sigqueue {other}", "killpg 0")
         self.do(who, f"{words} SIGCOUNTED")
         for name in self.members if words.startswith("killpg") else [other]:
             if name != "p0":
@@ -363,28 +367,69 @@ class Family:
             "prctl PR_SET_CHILD_SUBREAPER 1", f"suspend {other}"))
         self.do(*self.pick((who, "ids"), (other, "ids"), (other, f"ids_of {who}")))
 
-    def step(self) -> None:
-        who, roll = self.anyone(), self.dice.randrange(100)
-        if roll < 12:
-            self.hand_over(self.pick(*self.kinds))
-        elif roll < 24:
-            self.move("p0" if self.chance(8) else who, 100)
-        elif roll < 34 and len(self.members) <= MEMBERS_MAX:
-            self.bear(who)
-        elif 34 <= roll < 42 and len(self.members) > 3:
-            self.end(who)
-        elif 42 <= roll < 48:
-            self.signal(who)
-        elif 48 <= roll < 62:
-            self.relate(who)
-        elif 62 <= roll < 67:
-            self.create(who, self.pick(*self.kinds))
-        elif 67 <= roll < 71 and self.channels:
-            self.receive(who, self.pick(*self.pick(*self.channels)))
-        elif 71 <= roll < 79:
-            self.contend()
-        else:
+    def equip(self, who: str) -> None:
+        """Sends a member away, where it acquires a few objects."""
+        self.do(who, f"leave {self.pick('node2', 'node3')}")
+        for _ in range(self.pick(1, 2)):
+            fd = self.pick(*self.create(who, self.pick(*self.kinds, "pipe", "pair")))
+            for _ in range(self.pick(1, 2)):
+                self.use(who, fd)
+
+    def come_home(self, who: str) -> None:
+        self.equip(who)
+        if self.chance(50):
+            self.relate(who) if self.chance(50) else self.bear(who)
+        self.do(who, "semget")
+        for _ in range(3):
             self.work(who)
+
+    def orphan(self, who: str) -> None:
+        """Leaves a daemon or another orphan behind, which has its ancestor's objects."""
+        if self.chance(25):
+            self.do(self.pick(who, self.anyone()), "prctl PR_SET_CHILD_SUBREAPER 1")
+        self.equip(who)
+        parent = self.bear(who) if self.chance(70) else who
+        child = self.bear(parent)
+        if self.chance(70):
+            self.do(self.pick(parent, child), self.pick("setsid", "setpgid 0 0"))
+        self.end(parent)
+        for _ in range(self.dice.randrange(3, 7)):
+            one = self.pick(child, who if who in self.members else child)
+            if self.chance(30):
+                self.do(one, "semget") if self.chance(50) else self.move(one, 100)
+            self.work(one)
+        if self.chance(40) and len(self.members) > 3:
+            self.end(child)
+
+    def group(self, who: str) -> None:
+        """Makes a process group as a shell does, and signals it."""
+        self.move(who, 30)
+        leader = self.bear(who)
+        self.move(leader, 40)
+        self.do(self.pick(who, leader), f"setpgid {leader} {leader}")
+        second = self.bear(self.pick(who, leader))
+        self.move(self.pick(who, leader, second), 70)
+        self.do(self.pick(who, second), f"setpgid {second} {leader}")
+        self.signal(self.anyone(), f"killpg {leader}")
+        self.do(second, "ids")
+
+    def step(self) -> None:
+        who, count = self.anyone(), len(self.members) - 1
+        actions: list[tuple[int, Callable[[], object]]] = [
+            (10, lambda: self.hand_over(self.pick(*self.kinds))),
+            (8, lambda: self.move("p0" if self.chance(10) else who, 100)),
+            (6 * (count < MEMBERS_MAX), lambda: self.bear(who)),
+            (6 * (count > 2), lambda: self.end(who)),
+            (4, lambda: self.signal(who)),
+            (10, lambda: self.relate(who)),
+            (4 * bool(self.channels), lambda: self.receive(who, self.pick(*self.channels)[1])),
+            (6, self.contend),
+            (8, lambda: self.come_home(who)),
+            (12 * (count < MEMBERS_MAX), lambda: self.orphan(who)),
+            (6 * (count < MEMBERS_MAX), lambda: self.group(who)),
+            (20, lambda: self.work(who)),
+        ]
+        self.dice.choices([it for _, it in actions], [weight for weight, _ in actions])[0]()
 
 
 def generate(seed: int, call: Callable[[str], str]) -> Family:

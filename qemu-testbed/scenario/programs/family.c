@@ -32,6 +32,7 @@
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/resource.h>
+#include <sys/sem.h>
 #include <sys/sendfile.h>
 #include <sys/signalfd.h>
 #include <sys/socket.h>
@@ -167,6 +168,8 @@ CALL(fcntl, fcntl(FD(0), arg[1], arg[2]))
 CALL(flock, flock(FD(0), arg[1] | LOCK_NB))
 CALL(sendfile, sendfile(FD(0), FD(1), NULL, arg[2]))
 CALL(splice, splice(FD(0), NULL, FD(1), NULL, arg[2], SPLICE_F_NONBLOCK))
+CALL(tee, tee(FD(0), FD(1), arg[2], SPLICE_F_NONBLOCK))
+CALL(vmsplice, vmsplice(FD(0), &(struct iovec){ "constant", 8 }, 1, SPLICE_F_NONBLOCK))
 CALL(poll, 0)
 CALL(shutdown, shutdown(FD(0), arg[1]))
 CALL(accept, keep(1, accept(FD(0), NULL, NULL)))
@@ -192,6 +195,8 @@ CALL(setsid, setsid() < 0 ? -1 : 0)
 CALL(setpgid, setpgid(arg[0], arg[1]))
 CALL(prctl, prctl(arg[0], arg[1], 0, 0, 0))
 CALL(priority, syscall(SYS_getpriority, PRIO_PROCESS, arg[0]) < 0 ? -1 : 0)
+// This has no effect, but takes the caller home.
+CALL(semget, semget(1, -1, 0))
 CALL(ids, tell("parent=#%d group=#%d session=#%d", getppid(), getpgrp(), getsid(0)))
 CALL(ids_of, tell("group=#%d session=#%d", getpgid(arg[0]), getsid(arg[0])))
 CALL(signals, tell("queued=%d parent-deaths=%d pipe=%d hangup=%d", self.queued,
@@ -572,7 +577,8 @@ static const struct call {
 	IS(read, "f", POLLIN), IS(write, "f", POLLOUT), IS(add, "f", POLLOUT),
 	IS(poll, "f", POLLIN | POLLOUT), IS(pread, "f"), IS(pwrite, "f"), IS(seek, "f"),
 	IS(truncate, "f"), IS(allocate, "f"), IS(fsync, "f"), IS(flock, "f"), IS(lock, "f"),
-	IS(sendfile, "ff", POLLOUT), IS(splice, "ff", POLLIN),
+	IS(sendfile, "ff", POLLOUT), IS(splice, "ff", POLLIN), IS(tee, "ff", POLLIN),
+	IS(vmsplice, "f", POLLOUT),
 	IS(listen, ""), IS(connect, ""), IS(accept, "f", POLLIN), IS(shutdown, "f"),
 	IS(send, "ff", POLLOUT), IS(receive, "f", POLLIN),
 	IS(epoll_ctl, "ff"), IS(epoll_wait, "f"), IS(arm, "f"), IS(is_armed, "f"),
@@ -584,7 +590,7 @@ static const struct call {
 	IS(fork, ""), IS(spawn, ""), IS(vfork, ""), IS(exec, ""), IS(exit, ""), IS(thread, ""),
 	IS(wait, ""), IS(suspend, ""), IS(end, ""), IS(kill, ""), IS(killpg, ""), IS(sigqueue, ""),
 	IS(signals, ""), IS(setsid, ""), IS(setpgid, ""), IS(ids, ""), IS(ids_of, ""),
-	IS(prctl, ""), IS(priority, ""),
+	IS(prctl, ""), IS(priority, ""), IS(semget, ""),
 };
 
 static long run(char **words, long *numbers, int ready)
