@@ -144,8 +144,9 @@ class Driver:
                     return failure
                 self.seen["calls"] += 1
                 self.seen["returns"] += bool(before and not after and "moved" in run.moves)
-                if name in ("send", "receive") and before and words[1] in kinds:
-                    self.seen[kinds[words[1]]] += result.startswith("1 ")
+                if before and {"send", "receive"} & {name, *words} and result.startswith("1 "):
+                    fd = words[1] if name == "receive" else words[-1]
+                    self.seen[kinds.get(fd, "")] += 1
             return None
         finally:
             self.finish(run)

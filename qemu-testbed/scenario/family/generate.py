@@ -279,7 +279,9 @@ class Family:
             self.use(sender, fd)
         if self.chance(100 * early if is_first else 30):
             self.do(sender, f"leave {self.pick('node2', 'node3')}")
-        self.do(sender, f"send {near} {fd}")
+        # The child of vfork cannot be taken home, so its message is always sent from where it is.
+        send = f"send {near} {fd}"
+        self.bear(sender, send) if self.chance(20) else self.do(sender, send)
         if self.chance(40):
             self.close(sender, fd)
         self.move(receiver, 100 * (late or is_first and not early), "node2", "node3")
@@ -317,9 +319,9 @@ class Family:
                          "prctl PR_SET_PDEATHSIG SIGORPHANED", f"priority {self.anyone()}",
                          f"pty {name} {self.name('f')}", "semget")
 
-    def bear(self, who: str) -> str:
+    def bear(self, who: str, before_exec: str = "") -> str:
         mine, ends = self.members[who], []
-        if who != "p0" and self.chance(50):
+        if who != "p0" and not before_exec and self.chance(50):
             ends = self.create(who, "pair")
             self.channels.append((ends[0], ends[1]))
         if who != "p0" and self.chance(25):
@@ -329,6 +331,7 @@ class Family:
         flags = self.pick("0", "0", "POSIX_SPAWN_SETPGROUP", "POSIX_SPAWN_SETSID")
         words = self.pick(*[f"fork {child}"] * 4, f"spawn {child} {flags}",
                           f"vfork {child} {self.before_exec(who)}")
+        words = f"vfork {child} {before_exec}" if before_exec else words
         self.do(who, f"fork {child}" if who == "p0" else words)
         self.members[child] = Holdings(who, [*mine.fds], [*mine.maps] * words.startswith("fork"))
         if ends and self.chance(70):
