@@ -171,7 +171,8 @@ except ConnectionResetError:
 def refusals() -> None:
     # Option 15 is IP_FREEBIND.
     cases = {
-        "s = socket(); s.setsockopt(SOL_IP, 15, 1); s.bind(('192.0.2.1', 0))": "its home lacks",
+        "s = socket(); s.setsockopt(SOL_IP, 15, 1); s.bind(('192.0.2.1', 0))": "lost that address",
+        "s = socket(type=SOCK_DGRAM); s.bind((gethostname(), 0))": "unconnected UDP",
         "s = socket(); s.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'lo')": "bound to a device",
     }
     for setup, reason in cases.items():
