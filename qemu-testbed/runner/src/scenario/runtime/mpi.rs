@@ -13,6 +13,7 @@ use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::ledger::is_protected;
 use crate::support::programs::{self, compile_mpi, with_programs, Package};
 use crate::support::scenario::{long, Scenario};
+use crate::support::scripts;
 
 pub(crate) const ALL: &[Scenario] = &[
     programs::listed(long("runtime-mpi-drain", |it| with_both(it, drain))),
@@ -146,8 +147,8 @@ fn power_cut(cluster: &mut Cluster) -> Result<()> {
     let show = |it: &Ring| cluster.json(WATCHER, &format!("job show {}", it.job));
     let before = rings.iter().map(|it| Ok(number(&show(it)?))).collect::<Result<Vec<_>>>()?;
     for (ring, before) in rings.iter().zip(before) {
-        // The next one may have been begun before the ranks were connected.
         is_protected(cluster, WATCHER, ring.job, |row| number(row) > before)?;
+        // That one may have been begun before the ranks were connected.
         is_protected(cluster, WATCHER, ring.job, |row| number(row) > before + 1)?;
     }
     cluster.kill(HOME)?;
@@ -162,7 +163,7 @@ fn power_cut(cluster: &mut Cluster) -> Result<()> {
     result.and(cluster.boot(HOME))
 }
 
-/// The commands of the guide put the ranks on several nodes.
+/// The commands of the guide put the ranks on several nodes. Then only Yama's rules are tested.
 fn spread(cluster: &mut Cluster) -> Result<()> {
     let guide = fs::read_to_string(place::repo().join("docs/guide/balancing.md"))?;
     let guide = guide.replace("\\\n", "");
@@ -182,5 +183,5 @@ fn spread(cluster: &mut Cluster) -> Result<()> {
         });
         result.and(ring.finish(cluster, 6))?;
     }
-    Ok(())
+    scripts::play(cluster, "runtime/ptracer.py")
 }
