@@ -93,6 +93,7 @@ pub(crate) fn snapshot(
         (members.copies_state, members.sockets) = (true, socket_rules(root, cause)?);
     }
     members.takes_stores = cause == Cause::Homeward && !stores_beside_others(&members)?;
+    members.queues.has_files = fd::socket::has_files_in_flight(&members);
     note_users(&mut members)?;
     Ok(members)
 }

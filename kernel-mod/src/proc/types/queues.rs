@@ -18,9 +18,11 @@ pub(crate) struct Hidden {
     pub(crate) socket: usize,
 }
 
-/// It is empty while the tree runs.
+/// Only a frozen tree's messages are examined.
 #[derive(Default)]
 pub(crate) struct Queues {
+    /// Some message has descriptors. This is known of a running tree too.
+    pub(crate) has_files: bool,
     /// By the identity of a socket, the descriptors in its messages, if they move with it.
     pub(crate) passed: Table<usize, Vec<Passed>>,
     /// Those of each process are in ascending order.

@@ -38,7 +38,7 @@ use crate::proc::{
 /// An end of a pair, with its state.
 type Open<'a> = (&'a FileRef, socket_pair::End);
 
-/// The ends of a pair that can be recreated: `file`, and the other one unless it is closed.
+/// The ends of a pair that can be recreated: `file`, and the other one if the tree has it.
 fn ends<'a>(tree: &'a ProcessTree, file: &'a FileRef) -> Option<(Open<'a>, Option<Open<'a>>)> {
     let viewer = &tree.all.first()?.task;
     let own = file.pair_end(viewer)?;
@@ -48,6 +48,7 @@ fn ends<'a>(tree: &'a ProcessTree, file: &'a FileRef) -> Option<(Open<'a>, Optio
             let peer = &tree.descriptors().find(|(_, it)| it.file.identity() == peer)?.1.file;
             Some((peer, peer.pair_end(viewer).filter(|it| it.peer == file.identity() as u64)?))
         }
+        _ if may_be_in_flight(tree) => None,
         _ => return None,
     };
     // The first process that has an end creates the pair.
@@ -55,6 +56,18 @@ fn ends<'a>(tree: &'a ProcessTree, file: &'a FileRef) -> Option<(Open<'a>, Optio
     let (first, _) = tree.descriptors().find(|(_, it)| identities.contains(&it.file.identity()))?;
     let can_move = |it: &Open<'_>| can_move(tree, first, it);
     (can_move(&(file, own)) && other.iter().all(can_move)).then_some(((file, own), other))
+}
+
+/// Whether an unread message of one of its sockets has descriptors.
+#[inline(never)]
+pub(crate) fn has_files_in_flight(tree: &ProcessTree) -> bool {
+    tree.descriptors()
+        .any(|(member, fd)| fd.file.unix_info(&member.task).is_some_and(|it| it.end.passed != 0))
+}
+
+/// Whether a peer that the tree does not have open may be in a message. The freeze finds that out.
+pub(super) fn may_be_in_flight(tree: &ProcessTree) -> bool {
+    !tree.is_frozen && tree.queues.has_files
 }
 
 /// While the tree runs, its system calls hold references too, and its queues change.

@@ -85,6 +85,7 @@ fn link(holder: Holder<'_>, file: &FileRef, info: &Info) -> Result<Link> {
         _ if info.is_peer_closed => Link::Closed(Bytes::from(name)),
         // The listener has yet to accept the connection.
         None if info.end.peer == 0 => return Err(Refusal::Blocked(Fact::HomeSocketBusy)),
+        None if socket::may_be_in_flight(holder.tree) => return Err(Errno::EAGAIN.into()),
         None if !is_datagram && name.starts_with(USER_DATABASE) => Link::Closed(Bytes::from(name)),
         None => {
             let log = LOGS.iter().find(|it| is_datagram && name.strip_suffix(b"\0") == Some(it));
