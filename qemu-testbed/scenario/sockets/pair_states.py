@@ -174,6 +174,58 @@ def attributes() -> State:
     yield sender.getsockopt(SOL_SOCKET, socket.SO_KEEPALIVE), receiver.recv(1 << 21) == data
 
 
+def numbered(number: int) -> int:
+    """A file of a different kind each time, from which the number can be read."""
+    data = struct.pack("Q", number)
+    if number % 3 == 0:
+        return counter(number)
+    if number % 3 == 1:
+        source, sink = os.pipe()
+        os.write(sink, data)
+        os.close(sink)
+        return source
+    os.pwrite(batch := os.open("/dev/shm", os.O_RDWR | os.O_TMPFILE), data, 0)
+    return batch
+
+
+def traffic() -> State:
+    """One child passes files to another all the time, and keeps a few ahead."""
+    (sender, receiver), stop = socket.socketpair(), os.eventfd(0)
+
+    def send() -> bool:
+        number = 0
+        while number < 9 or not select.select([stop], [], [], 0)[0]:
+            give(sender, b".", numbered(number := number + 1))
+            if number > 5 and not sender.recv(1):
+                return False
+        sender.shutdown(socket.SHUT_WR)
+        return True
+
+    def receive() -> bool:
+        number = 0
+        while fds := take(receiver)[1]:
+            if use(fds, lambda it: os.read(it, 8)) != [struct.pack("Q", number := number + 1)]:
+                return False
+            select.select([], [], [], 0.03)
+            receiver.send(b".")
+        return number >= 9
+
+    children = []
+    for role in send, receive:
+        if not (child := os.fork()):
+            (receiver if role is send else sender).close()
+            try:
+                os._exit(not role())
+            finally:
+                os._exit(2)
+        children.append(child)
+    sender.close()
+    receiver.close()
+    yield None
+    os.eventfd_write(stop, 1)
+    yield [os.waitpid(it, 0)[1] for it in children], use([stop], os.eventfd_read)
+
+
 def begin() -> list[State]:
     """The child of `family` must not inherit the other pairs."""
     states = [it() for it in (family, boundaries, files, nested, closed_peers, attributes)]
