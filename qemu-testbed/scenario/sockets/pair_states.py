@@ -199,7 +199,7 @@ def traffic() -> State:
             if number > 5 and not sender.recv(1):
                 return False
         sender.shutdown(socket.SHUT_WR)
-        return True
+        return len(sender.recv(9, socket.MSG_WAITALL)) == 5
 
     def receive() -> bool:
         number = 0
