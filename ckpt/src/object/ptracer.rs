@@ -4,8 +4,8 @@ use crate::calls::{Program, Word::Is, MAY_FAIL, PRCTL};
 use crate::error::{DecodeError, EncodeError};
 use crate::image::{Kind, Reader, Record, Writer};
 
-/// The argument of `PR_SET_PTRACER`: a PID, `u32::MAX` for any process, or [`Self::REVOKED`]. It is 0
-/// if none is known, and a process that returns then keeps what its surrogate has.
+/// The argument of `PR_SET_PTRACER`: a PID, `u32::MAX` for any process, or [`Self::REVOKED`]. It is
+/// 0 if none is known, and a process that returns then keeps what its surrogate has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Ptracer(pub u32);
 

@@ -20,6 +20,8 @@ use crate::proc::types::{
 struct Findings<'a> {
     purpose: Purpose,
     returns_home: bool,
+    /// `None` for an exec.
+    tree: Option<&'a ProcessTree>,
     obstacles: &'a mut Obstacles,
 }
 
@@ -77,8 +79,8 @@ pub(crate) fn check_move(
     context: Context<'_>,
     obstacles: &mut Obstacles,
 ) {
-    let mut findings =
-        Findings { purpose: Purpose::Move, returns_home: context.tree.returns_home, obstacles };
+    let (returns_home, tree) = (context.tree.returns_home, Some(context.tree));
+    let mut findings = Findings { purpose: Purpose::Move, returns_home, tree, obstacles };
     check_outline(&snapshot.outline, context.is_stuck, &mut findings);
     if !directory::is_carried(context.tree, context.member) {
         check_directory(&snapshot.outline, &mut findings);
@@ -110,8 +112,12 @@ pub(crate) fn reasons_at_exec(
     is_set_id: bool,
 ) -> Reasons {
     let mut obstacles = privilege.map(|fact| Obstacles::of(fact, 0)).unwrap_or_default();
-    let mut findings =
-        Findings { purpose: Purpose::Exec, returns_home: is_set_id, obstacles: &mut obstacles };
+    let mut findings = Findings {
+        purpose: Purpose::Exec,
+        returns_home: is_set_id,
+        tree: None,
+        obstacles: &mut obstacles,
+    };
     check_outline(outline, false, &mut findings);
     check_directory(outline, &mut findings);
     if !is_set_id {

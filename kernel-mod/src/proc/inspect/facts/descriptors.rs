@@ -42,6 +42,7 @@ pub(super) fn check(outline: &Outline, findings: &mut Findings<'_>) {
             Some(fact) => Some(fact).filter(|_| findings.purpose == Purpose::Exec),
             None if moves_home && handle::is_directory_of_home(&fd.file) => None,
             None if moves_home && held::is_bare_path(&fd.file) => None,
+            None if findings.tree.is_some_and(|it| kernel_file::is_carried(it, &fd.file)) => None,
             None => unsupported(&fd.file, &info),
         };
         if let Some(fact) = fact {
