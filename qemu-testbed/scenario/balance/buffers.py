@@ -42,6 +42,8 @@ def check(job: str) -> None:
     for process in both:
         sh(f"clusterctl migrate {process} --to node2")
     sh(f"clusterctl job kill -s USR1 {job}")
+    for process in both:
+        sh(f"clusterctl unpin {process}")
     sh(f"clusterctl job wait --timeout {PATIENCE_S}s {job}")
     events = json.loads(sh("clusterctl events -o json"))["items"]
     returned = {it["process"] for it in events if it["type"] == "balanced" and it["to"] == "node1"}
