@@ -140,16 +140,14 @@ impl Program {
         for (which, base) in [ARCH_SET_GS, ARCH_SET_FS].into_iter().zip(bases) {
             self.call(ARCH_PRCTL, &[Is(which), Is(base)])?;
         }
-        if !thread.affinity.is_empty() {
-            self.bind(&thread.affinity)?;
-        }
         let (converted, format) = (change.load(&thread.xstate)?, change.target());
         let area =
             self.block(converted.as_deref().unwrap_or(&thread.xstate.0), format.area_len())?;
         self.call(LOAD_VECTORS, &[area, Is(format.is_legacy().into())])
     }
 
-    fn bind(&mut self, processors: &[u8]) -> Result {
+    /// Binds the calling thread to these CPUs.
+    pub fn bind(&mut self, processors: &[u8]) -> Result {
         let at = self.block(processors, processors.len())?;
         self.call(SCHED_SETAFFINITY, &[Is(0), Is(wide(processors.len())), at])
     }

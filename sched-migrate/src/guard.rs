@@ -143,6 +143,8 @@ pub trait Caller {
     fn is_balanced(&self) -> bool;
     /// Whether it could move to its home with a NUMA memory policy of this mode and node mask.
     fn can_return_with_policy(&self, mode: u32, nodes: u64) -> bool;
+    /// Whether this node has all of these CPUs, and it could still return if it were bound to them.
+    fn can_bind_to(&self, cpus: &[u8]) -> bool;
     /// Its process ID in the job.
     fn pid(&self) -> u32;
     /// What one of its descriptors refers to.

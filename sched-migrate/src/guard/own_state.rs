@@ -69,6 +69,12 @@ fn stays_movable(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {
         Call::seccomp => matches!(first, 2 | 3),
         // `SCHED_OTHER`, `SCHED_BATCH` and `SCHED_IDLE`.
         Call::sched_setscheduler => matches!(second & !SCHED_RESET_ON_FORK, 0 | 3 | 5),
+        // LLVM's OpenMP visits each CPU when it starts, also in each child of `fork`.
+        Call::sched_setaffinity => {
+            let mut room = [0; 128];
+            let cpus = usize::try_from(second).ok().and_then(|len| room.get_mut(..len));
+            cpus.is_some_and(|cpus| caller.read(args[2], cpus) && caller.can_bind_to(cpus))
+        }
         Call::landlock_restrict_self => second == 0,
         Call::setgroups => {
             usize::try_from(first).is_ok_and(|count| count <= netproto::msg::fs::GROUPS_MAX)
@@ -181,5 +187,25 @@ fn prctl(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
         2 | 13 | 21 | 25 | 34 | 40 | 52 | 58 | 66 | 68 => Local,
         GET_AUXV | SET_VMA => Local,
         _ => pins(caller),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{
+        check,
+        tests::{syscall, Fake, MOVED},
+    };
+    use super::*;
+
+    #[test]
+    fn only_a_binding_to_cpus_that_this_node_lacks_is_made_at_home() {
+        let masks = [0b10, 0b110].map(u64::to_le_bytes);
+        let caller = Fake { memory: masks.as_flattened(), ..MOVED };
+        let bind = |address, caller: &Fake<'_>| {
+            check(&syscall("sched_setaffinity", &[0, 8, address]), caller)
+        };
+        assert_eq!((bind(0, &caller), bind(8, &caller)), (Local, PreferHome(Cause::Pins)));
+        assert_eq!(bind(0, &Fake { has_older_home: true, ..caller }), PreferHome(Cause::Pins));
     }
 }

@@ -47,6 +47,11 @@ impl Caller for Fake<'_> {
         !self.has_older_home && matches!(nodes & 0b11, 0 | 0b11)
     }
 
+    /// Its node has two CPUs.
+    fn can_bind_to(&self, cpus: &[u8]) -> bool {
+        !self.has_older_home && matches!(cpus, [0..=3, rest @ ..] if rest.iter().all(|it| *it == 0))
+    }
+
     fn pid(&self) -> u32 {
         20
     }

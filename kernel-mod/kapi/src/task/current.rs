@@ -373,12 +373,6 @@ impl CurrentTask {
         Ok(pages)
     }
 
-    /// Whether this node has all CPUs of an affinity mask.
-    pub fn has_cpus(&self, affinity: &[u8]) -> bool {
-        // SAFETY: the length is that of the slice.
-        unsafe { raw::kpi_affinity_fits(affinity.as_ptr(), affinity.len() as u32) }
-    }
-
     /// Sets the target of `/proc/PID/exe`.
     pub fn set_exe(&self, exe: &FileRef) -> Result {
         // SAFETY: own context; a live file.
@@ -418,4 +412,10 @@ pub fn restarts_known() -> u32 {
 pub fn instruction_sets() -> u64 {
     // SAFETY: no condition on the caller.
     unsafe { raw::kpi_instruction_sets() }
+}
+
+/// Whether this node has all CPUs of an affinity mask.
+pub fn has_cpus(affinity: &[u8]) -> bool {
+    // SAFETY: the length is that of the slice.
+    unsafe { raw::kpi_affinity_fits(affinity.as_ptr(), affinity.len() as u32) }
 }

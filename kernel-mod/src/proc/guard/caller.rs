@@ -59,6 +59,12 @@ impl Caller for Guest<'_> {
             && home_has_version(MemoryPolicies::CLUSTER_VERSION)
     }
 
+    fn can_bind_to(&self, cpus: &[u8]) -> bool {
+        /// The first cluster version whose homes take back a thread that is bound to other CPUs.
+        const UNBINDS: u32 = 11;
+        kapi::task::current::has_cpus(cpus) && home_has_version(UNBINDS)
+    }
+
     fn pid(&self) -> u32 {
         self.0.ids().pid
     }

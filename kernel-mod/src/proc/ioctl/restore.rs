@@ -151,6 +151,7 @@ fn check_all(
 ) -> Outcome {
     let root = manifests.first().ok_or(Failure::BadImage)?;
     manifests.iter().zip(frozen).try_for_each(|(manifest, part)| {
+        check::affinities(part)?;
         check::threads(current, root, manifest, part).and_then(|()| check::sockets(part))
     })
 }

@@ -7,7 +7,10 @@ use ckpt::{
 };
 use kapi::{
     net::address::Socket,
-    task::{creds::is_sandbox_supported, current::CurrentTask},
+    task::{
+        creds::is_sandbox_supported,
+        current::{self, CurrentTask},
+    },
 };
 use sched_migrate::Failure;
 
@@ -28,6 +31,12 @@ pub(crate) fn kernel(manifests: &[Manifest]) -> Outcome {
     vdso::admit(manifests)
 }
 
+/// Checks that this node has the CPUs to which the threads of a process are bound.
+pub(crate) fn affinities(part: &FreezeImage) -> Outcome {
+    let all_fit = part.threads.0.iter().all(|it| current::has_cpus(&it.affinity));
+    all_fit.then_some(()).ok_or(Failure::Processor)
+}
+
 /// Checks that the threads of a process can resume on this node's CPUs and under its kernel.
 #[inline(never)]
 pub(crate) fn threads(
@@ -36,9 +45,6 @@ pub(crate) fn threads(
     manifest: &Manifest,
     part: &FreezeImage,
 ) -> Outcome {
-    if !part.threads.0.iter().all(|it| current.has_cpus(&it.affinity)) {
-        return Err(Failure::Processor);
-    }
     let memory = manifest.memory().ok_or(Failure::BadImage)?;
     let change = xsave::change(current, manifest, part).map_err(|_| Failure::BadImage)?;
     xsave::check(&change, memory, part)?;

@@ -35,6 +35,7 @@ use super::{
     syscalls::{self, FreezeInput},
     terminals,
 };
+use crate::job::{self, list::Relocation};
 use crate::proc::{
     object::{creds, fd, group_stop, stores, thread, timers, usage, xsave},
     surrogate::{delegation, signals},
@@ -161,6 +162,9 @@ impl ParkedThread {
         incoming.ready();
         incoming.wait_for(member, Phase::Apply)?;
         let part = &*member.freeze_image()?;
+        if !self.may_unbind()? {
+            self.report(check::affinities(part))?;
+        }
         self.report(check::threads(current, &incoming.root().manifest, &member.manifest, part))?;
         terminals::provide(current, incoming, member)
             .inspect_err(|errno| incoming.report(Err(restore_failure(Step::Files, *errno))))?;
@@ -182,6 +186,14 @@ impl ParkedThread {
             return self.created(current);
         }
         member.lists.lock().enter(current, part.threads.0.len() + 1).map(|()| AfterPark::Resume)
+    }
+
+    /// A balanced process may have bound itself to a CPU that only another node has. It has to
+    /// return nevertheless, and loses the binding as if that CPU had gone offline.
+    fn may_unbind(&self) -> Result<bool> {
+        let tables = job::lock()?;
+        let job = tables.jobs.get(self.incoming.process.job)?;
+        Ok(job.balance && !job.is_away() && job.relocation != Relocation::Arriving)
     }
 
     /// Refuses the move if a check has failed.
@@ -277,7 +289,7 @@ impl ParkedThread {
         locks.iter().for_each(|it| it.attach(current, member.process()));
         drop(locks);
         current.name_locks();
-        crate::job::provided::release(incoming.process.job);
+        job::provided::release(incoming.process.job);
         let stored = core::mem::take(&mut *member.stored.lock());
         stores::resume(stored);
         incoming.disabled_rings.lock().drain(..).for_each(|it| it.enable_ring());

@@ -80,6 +80,9 @@ impl FreezeInput<'_> {
             }
             part.memory_policies.set_thread(program, thread.id, numa_nodes)?;
             rings.iter().try_for_each(|(fd, ring)| ring.register(program, *fd, thread.id))?;
+            if !thread.affinity.is_empty() && kapi::task::current::has_cpus(&thread.affinity) {
+                program.bind(&thread.affinity)?;
+            }
             program.load_thread(thread, &self.cpu)?;
             program.end(if is_first { FINISHED } else { LOADED })?;
         }
