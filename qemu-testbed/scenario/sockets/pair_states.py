@@ -1,10 +1,12 @@
 """States of socket pairs for cases.py. Each function sets one up and yields. It then yields what it
 observes, which must not depend on the moves in between."""
+import ctypes
 import errno
 import fcntl
 import mmap
 import os
 import select
+import signal
 import socket
 import struct
 from collections.abc import Callable, Iterator
@@ -12,6 +14,7 @@ from socket import AF_UNIX, SOCK_DGRAM, SOCK_SEQPACKET, SOCK_STREAM, SOL_SOCKET,
 from typing import Any
 
 State = Iterator[object]
+PR_SET_PDEATHSIG = 1
 
 
 def outcome(call: Callable[..., object], *args: Any) -> object:
@@ -213,6 +216,8 @@ def traffic() -> State:
     children = []
     for role in send, receive:
         if not (child := os.fork()):
+            # It must not outlive a test that has failed.
+            ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
             (receiver if role is send else sender).close()
             try:
                 os._exit(not role())

@@ -95,7 +95,7 @@ impl Choice {
 
     #[inline(never)]
     fn exclude_blocked(&mut self, tree: &ProcessTree, member: &Member) -> Result {
-        let own = || tree.queues.hidden.iter().filter(|it| it.holder == member.process.pid);
+        let own = || tree.queues.hidden_in(member.process.pid);
         if own().next().is_none() {
             return Ok(());
         }

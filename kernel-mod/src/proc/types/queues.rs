@@ -34,6 +34,11 @@ pub(crate) struct Queues {
 }
 
 impl Queues {
+    /// The hidden descriptors of one process.
+    pub(crate) fn hidden_in(&self, holder: Pid) -> impl Iterator<Item = &Hidden> {
+        self.hidden.iter().filter(move |it| it.holder == holder)
+    }
+
     /// Whether an image can have all that the socket has yet to receive.
     pub(crate) fn can_carry(&self, socket: &FileRef, end: &End) -> bool {
         self.passed.get(socket.identity()).map_or(0, Vec::len) == end.passed as usize

@@ -146,9 +146,15 @@ fn blocked(fd: &Fd, unreachable: Option<Unreachable>) -> DumpError {
 /// pinned files, whose locks would outlast it.
 pub(crate) fn keep_only_opened_ahead(tree: &mut ProcessTree) {
     let polls = tree.all.iter().any(has_epoll);
-    let ProcessTree { all, sharing, is_relocation, returns_home, .. } = tree;
+    let ProcessTree { all, sharing, queues, is_relocation, returns_home, .. } = tree;
     for member in all {
         let mut fds = core::mem::take(&mut member.snapshot.outline.fds);
+        // A file in a message is likely to be closed before the target has opened it. But a process
+        // in a sandbox could not open it in the freeze.
+        if member.snapshot.outline.facts.sandboxed == 0 {
+            let mut hidden = queues.hidden_in(member.process.pid).peekable();
+            fds.retain(|it| hidden.next_if(|hidden| hidden.fd == it.fd).is_none());
+        }
         fds.retain(|Fd { file, .. }| {
             let info = file.info();
             // The only other devices that a relocation admits are terminals.

@@ -225,7 +225,7 @@ pub(crate) fn state(tree: &ProcessTree, member: &Member, table: &Files) -> Resul
             }
         }
     }
-    let hidden = tree.queues.hidden.iter().filter(|it| it.holder == member.process.pid);
+    let hidden = tree.queues.hidden_in(member.process.pid);
     Ok(UnixState { hidden: collected(hidden.map(|it| Ok(it.fd)))?, additions })
 }
 
