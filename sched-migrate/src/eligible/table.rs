@@ -52,6 +52,8 @@ reasons! {
         ChildDetached: Move "is away from home, and shares a file, memory or a process group with \
             a process from which an exit has separated it."
             "The balancer moves them only together, and only home. Use clusterctl migrate.";
+        BelowSubreaper: Move "has a subreaper above it, which would miss its orphans."
+            "The balancer moves it only with that ancestor. Use clusterctl migrate.";
         ChildNoNewPrivs: Both "lacks the no_new_privs flag that the root of the tree has."
             "Move it separately, or wait for it to exit.";
     }

@@ -89,6 +89,9 @@ pub(crate) fn snapshot(
         other => other?,
     }
     note_address(&mut members, root, scope, cause);
+    if is_automatic && is_at_home && has_subreaper_above(task) {
+        members.structural_blocker.get_or_insert((Fact::BelowSubreaper, 0));
+    }
     if copies_state {
         (members.copies_state, members.sockets) = (true, socket_rules(root, cause)?);
     }
@@ -114,6 +117,13 @@ pub(super) fn note_users(tree: &mut ProcessTree) -> Result {
         tree.sharing.unpin_writers();
     }
     Ok(())
+}
+
+/// Whether a process of the job would adopt the tree's orphans, which it cannot on another node.
+fn has_subreaper_above(root: &Task) -> bool {
+    let above = |it: &Task| it.parent().ok().filter(|_| !it.is_orphan());
+    let ancestors = core::iter::successors(above(root), above);
+    ancestors.take(MEMBERS_MAX).any(|it| it.attributes().subreaper != 0)
 }
 
 fn socket_rules(root: GlobalPid, cause: Cause) -> Result<SocketRules> {
