@@ -173,7 +173,7 @@ int kpi_fs_write_back_step(struct kpi_file *file, u64 *pass);
 bool kpi_fs_pin(struct super_block *sb);
 void kpi_fs_unpin(struct super_block *sb);
 void *kpi_fs_open_of(struct kpi_file *file); /* NULL unless it is on holonfs */
-struct kpi_file *kpi_fs_proxy_of(struct kpi_file *file); /* NULL unless it is shared; no reference */
+struct kpi_file *kpi_fs_proxy_of(struct kpi_file *file); /* if it is shared; no reference */
 int kpi_fs_lock_position(struct kpi_file *file);
 void kpi_fs_unlock_position(struct kpi_file *file, bool is_shared);
 int kpi_fs_adopt(struct kpi_file *root, u64 id, u32 flags, struct kpi_file **out);

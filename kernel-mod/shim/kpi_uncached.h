@@ -22,7 +22,7 @@ struct kpi_uncached {
 u32 kpi_uncached_job(void); /* the caller's job, or 0; takes no lock */
 /* own: finds the first uncached mapping in a range. */
 bool kpi_uncached_find(u64 address, u64 len, struct kpi_uncached *out);
-/* own: the next shared, writable mapping of holonfs in a range that is cached (fs/client_page.c). */
+/* own: the next cached mapping of holonfs in a range that can be stored to (fs/client_page.c). */
 struct kpi_file *kpi_cached_mapping_next(u64 *address, u64 end);
 bool kpi_holds_robust_mutex(struct task_struct *thread);
 /* own: the futex wait that restart_syscall(2) would continue, if any (task/syscall_restart.c). */
