@@ -219,7 +219,12 @@ pub fn can_carry(path: &[u8], writes: bool) -> bool {
 
 /// Whether the file depends on a machine's hardware, kernel and services, so another may lack it.
 pub fn describes_machine(path: &[u8]) -> bool {
-    process_entry(path).is_none_or(|(_, entry)| is_within(entry, b"net"))
+    process_entry(path).is_none() || describes_network(path)
+}
+
+/// Whether it is in `/proc/net`, which is a directory of each process.
+pub fn describes_network(path: &[u8]) -> bool {
+    process_entry(path).is_some_and(|(_, entry)| is_within(entry, b"net"))
 }
 
 /// Whether an open file with this path fails once its process or thread has been reaped. The lists

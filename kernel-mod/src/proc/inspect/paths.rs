@@ -6,7 +6,6 @@
 
 use kapi::{
     fd::file_ref::{FileRef, Revalidate, MAY_EXEC, MAY_READ},
-    fs::sysview,
     Result,
 };
 use sched_migrate::eligible::Object;
@@ -79,7 +78,7 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
         let info = fd.file.info();
         let is_named = path::has_path(&info)
             || fd.file.fifo().is_some()
-            || kernel_file::is_carried(tree, &fd.file) && !sysview::is_gone(&fd.file)
+            || kernel_file::can_be_looked_up(tree, &fd.file)
             || terminal::is_carried(tree, &fd.file);
         let needs_path = path::is_required(&info) || tree.is_relocation && is_named;
         let is_held = handle::is_directory_of_home(&fd.file) || held::is_bare_path(&fd.file);

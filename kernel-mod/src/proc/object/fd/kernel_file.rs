@@ -120,6 +120,14 @@ pub(crate) fn is_carried(tree: &ProcessTree, file: &FileRef) -> bool {
     tree.copies_state && path_of(file, &info).is_some_and(is_wanted)
 }
 
+/// Whether the file [`is_carried`], and a lookup can show that the process may open it again. One
+/// in `/proc/net` finds a new inode each time.
+pub(crate) fn can_be_looked_up(tree: &ProcessTree, file: &FileRef) -> bool {
+    is_carried(tree, file)
+        && !sysview::is_gone(file)
+        && file.path().is_ok_and(|path| !paths::describes_network(&path))
+}
+
 fn is_of_other_job(tree: &ProcessTree, path: &[u8]) -> bool {
     let own = tree.all.first().map(|it| it.process.job.0);
     paths::job_cgroup_file(path).is_some_and(|(job, _)| Some(job) != own)
