@@ -41,9 +41,12 @@ class Failure:
     events: list[str] = field(default_factory=list)
 
     def key(self) -> str:
-        """The call and its two results, without the numbers that vary between seeds."""
+        """The call and what differs in its results, without the numbers that vary."""
         line, expected = self.calls[-1]
-        plain, job = (re.sub(r"=\w+|\b[fp]\d+", "", it) for it in (expected, self.actual))
+        same = set(expected.split()) & set(self.actual.split())
+        plain, job = (" ".join(word for word in it.split() if word not in same)
+                      for it in (expected, self.actual))
+        plain, job = (re.sub(r"=\w+|\b[fp]\d+", "", it) for it in (plain, job))
         plain, job = (re.sub(r"\b\d+\b", "N", it).strip() for it in (plain, job))
         words = line.split()
         return f"{words[1]}{f' {words[3]}' if words[1] == 'vfork' else ''}: {job} for {plain}"
@@ -54,7 +57,8 @@ class Failure:
         replay = "; ".join(line for line, _ in self.calls)
         return "\n".join([f"{self.title}:", *rows,
                           f"  but in the job, after {self.seconds:.1f} s: {self.actual}",
-                          *(f"  event: {it}" for it in self.events), f"  --replay '{replay}'"])
+                          *(f"  event: {it}" for it in dict.fromkeys(self.events)),
+                          f"  --replay '{replay}'"])
 
 
 def say(text: str) -> None:
