@@ -160,12 +160,15 @@ const LOST: Pid = Pid(0);
 /// [`INIT`].
 pub fn adopt_orphans(all: &mut Vec<ProcessIds>) -> Result<(), TryReserveError> {
     for index in 1..all.len() {
-        let (root, ProcessIds { pid, parent, session, .. }) = (all[0], all[index]);
+        let (Some(&root), Some(own)) = (all.first(), all.get(index)) else { break };
+        let ProcessIds { pid, parent, session, .. } = *own;
         let is_of_root = [pid, root.session].contains(&session);
         if parent != INIT || !is_of_root && session <= INIT {
             continue;
         }
-        all[index].parent = if is_of_root { root.pid } else { session };
+        if let Some(own) = all.get_mut(index) {
+            own.parent = if is_of_root { root.pid } else { session };
+        }
         if !is_of_root && all.iter().all(|it| it.pid != session) {
             all.try_reserve(1)?;
             all.push(ProcessIds { pid: session, parent: LOST, group: session, session });
