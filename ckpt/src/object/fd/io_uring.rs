@@ -260,7 +260,8 @@ mod tests {
             [(SETUP_FLAGS, Settings::default()), (SQPOLL, Settings::default()), (0, limited)]
         {
             let (ring, bytes) = encoded(flags, settings);
-            let flags = u32::from_le_bytes(*bytes[4..].first_chunk().expect("its second field"));
+            let field = bytes.get(4..).and_then(<[u8]>::first_chunk).expect("its second field");
+            let flags = u32::from_le_bytes(*field);
             assert_eq!(flags & !SETUP_FLAGS == 0, bytes == basic);
             assert_eq!(ring.is_basic(), bytes == basic);
         }
