@@ -142,9 +142,9 @@ fn a_new_home_opens_any_file_of_the_machine_for_reading() {
 #[test]
 fn some_entries_outlive_their_process() {
     for path in ["/proc/7/stat", "/proc/7/environ", "/proc/7/task/8/status"] {
-        assert!(super::ends_with_process(path.as_bytes()), "{path}");
+        assert!(ends_with_process(path.as_bytes()), "{path}");
     }
     for path in ["/proc/7/mountinfo", "/proc/7/task/8/mem", "/proc/7/net/dev", "/proc/stat"] {
-        assert!(!super::ends_with_process(path.as_bytes()), "{path}");
+        assert!(!ends_with_process(path.as_bytes()), "{path}");
     }
 }
