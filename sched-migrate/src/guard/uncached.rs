@@ -66,6 +66,18 @@ pub fn check(syscall: &Syscall, space: &dyn AddressSpace) -> Option<Use> {
     }
 }
 
+/// Whether a call that [`check`] reports as [`Use::Buffer`] may store to that buffer.
+pub fn may_store(syscall: &Syscall) -> bool {
+    use Call::{pwrite64, pwritev, pwritev2, sendmsg, sendto, write, writev};
+    let call = Call::from_number(syscall.number);
+    !matches!(call, Some(write | pwrite64 | writev | pwritev | pwritev2 | sendto | sendmsg))
+}
+
+/// Whether such a call has had no effect if it fails with `EFAULT`, unlike a read from a stream.
+pub fn can_repeat(syscall: &Syscall) -> bool {
+    matches!(Call::from_number(syscall.number), Some(Call::pread64 | Call::preadv))
+}
+
 /// The local kernel rejects invalid arguments, and fails the other operations with `EFAULT`.
 fn futex(args: &[u64; 6], space: &dyn AddressSpace) -> Option<Use> {
     let [address, op, value, timespec, _, bitset] = *args;
@@ -169,6 +181,14 @@ mod tests {
     fn use_of(call: Call, args: [u64; 6], memory: &[u64]) -> Option<Use> {
         let number = (0..1000).find(|it| Call::from_number(*it) == Some(call)).expect("known");
         check(&Syscall { number, args }, &memory)
+    }
+
+    #[test]
+    fn only_a_read_at_an_offset_stores_without_consuming() {
+        let [read, write, pread, recvmsg] =
+            [0, 1, 17, 47].map(|number| Syscall { number, args: [0; 6] });
+        assert_eq!([&read, &write, &pread, &recvmsg].map(may_store), [true, false, true, true]);
+        assert_eq!([&read, &pread, &recvmsg].map(can_repeat), [false, true, false]);
     }
 
     #[test]

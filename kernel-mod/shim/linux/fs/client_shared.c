@@ -91,22 +91,28 @@ static void holonfs_reshare(struct callback_head *work)
 {
 	struct holonfs_reshare *it = container_of(work, struct holonfs_reshare, work);
 
-	kapi_file_share((struct kpi_file *)it->file);
+	if (holonfs_proxy(it->file))
+		kapi_file_share((struct kpi_file *)it->file);
 	/* The last reference is dropped later, so the module outlives this function. */
 	fput(it->file);
 	kfree(it);
 }
 
+static bool holonfs_reshares(const struct callback_head *work, void *file)
+{
+	return work->func == holonfs_reshare &&
+	       container_of(work, struct holonfs_reshare, work)->file == file;
+}
+
 /*
  * splice(2) and sendfile(2) store their position without its lock, after a wait of any length. If
- * the file was shared meanwhile, that position has to go to the home once they have returned.
+ * the file is shared by then, that position has to go to the home once they have returned.
  */
 static ssize_t holonfs_end_splice(struct file *file, ssize_t rc)
 {
 	struct holonfs_reshare *it;
 
-	if (!holonfs_proxy(file) || (current->flags & PF_KTHREAD) ||
-	    holon_task_work_is_queued(holonfs_reshare))
+	if ((current->flags & PF_KTHREAD) || holon_task_work_has(holonfs_reshares, file))
 		return rc;
 	it = kmalloc(sizeof(*it), GFP_KERNEL | __GFP_NOFAIL);
 	*it = (struct holonfs_reshare){ .work.func = holonfs_reshare, .file = get_file(file) };

@@ -96,14 +96,24 @@ int holon_task_work_add(struct task_struct *task, struct callback_head *work,
 	return 0;
 }
 
-bool holon_task_work_is_queued(task_work_func_t run)
+bool holon_task_work_has(bool (*matches)(const struct callback_head *, void *), void *arg)
 {
 	/* Others remove work only under this lock. */
 	guard(raw_spinlock_irq)(&current->pi_lock);
 	for (const struct callback_head *it = READ_ONCE(current->task_works); it; it = it->next)
-		if (it->func == run)
+		if (matches(it, arg))
 			return true;
 	return false;
+}
+
+static bool task_work_runs(const struct callback_head *work, void *run)
+{
+	return work->func == run;
+}
+
+bool holon_task_work_is_queued(task_work_func_t run)
+{
+	return holon_task_work_has(task_work_runs, run);
 }
 
 /* A direct call in a later shim would build on Debian's kernel, and fail only on others. */

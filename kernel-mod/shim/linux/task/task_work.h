@@ -15,6 +15,8 @@ bool holon_task_work_is_emulated(void);
  */
 int holon_task_work_add(struct task_struct *task, struct callback_head *work,
 			enum task_work_notify_mode mode);
+/* Whether any pending work of the caller matches. The function runs under a raw spinlock. */
+bool holon_task_work_has(bool (*matches)(const struct callback_head *, void *), void *arg);
 /* Whether the caller has pending work that runs this function. */
 bool holon_task_work_is_queued(task_work_func_t run);
 /* The notification of TWA_SIGNAL: ends an interruptible wait, as a signal would. */

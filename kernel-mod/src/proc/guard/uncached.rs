@@ -23,7 +23,7 @@ use netproto::{
     GlobalPid, Slot,
 };
 use sched_migrate::guard::{
-    uncached::{check, AddressSpace, Use},
+    uncached::{can_repeat, check, may_store, AddressSpace, Use},
     Syscall,
 };
 use vm_remote::uncached::{Instruction, Registers};
@@ -45,13 +45,16 @@ pub(crate) fn register() {
 /// consumed data by then, repeating it would hide the loss.
 fn call_failed(call: &syscall_guard::Syscall) -> bool {
     let call = Syscall { number: call.number, args: call.args };
-    check(&call, &Cached(|_| true)) != Some(Use::Buffer) && return_home(Need::Required)
+    let is_safe = can_repeat(&call) || check(&call, &Cached(|_| true)) != Some(Use::Buffer);
+    is_safe && return_home(Need::Required)
 }
 
 /// Whether a call of a balanced job has a buffer in a cached mapping to which it must not store.
 fn has_contested_buffer(call: &Syscall) -> bool {
     let is_contested = |file: &FileRef| file.uncached_ops().is_some_and(|it| it.is_contested());
-    syscall_guard::is_guarded() && check(call, &Cached(is_contested)) == Some(Use::Buffer)
+    syscall_guard::is_guarded()
+        && may_store(call)
+        && check(call, &Cached(is_contested)) == Some(Use::Buffer)
 }
 
 /// A transfer that began at home cannot be repeated, so it must not fail on its buffer.
