@@ -184,7 +184,6 @@ const ORDER: &[&[Scenario]] = &[
     runtime::ALL,
     runtime::torch::ALL,
     runtime::mpi::ALL,
-    runtime::julia::ALL,
     moves::kernels::ALL,
     balance::ALL,
     balance::intercepted::ALL,

@@ -1,7 +1,6 @@
 //! Real scientific and server runtimes compute while they are moved, drained, saved and restored.
 
 pub(super) mod cpus;
-pub(super) mod julia;
 pub(super) mod mpi;
 pub(super) mod torch;
 
@@ -11,6 +10,7 @@ use anyhow::{ensure, Result};
 
 use crate::image::software::Software;
 use crate::support::cluster::Cluster;
+use crate::support::programs::{self, Package};
 use crate::support::runtimes::{all_compute, drain_and_return, program, run_at, Job, Program};
 use crate::support::scenario::{long, Scenario};
 use crate::support::software;
@@ -21,6 +21,7 @@ pub(crate) const ALL: &[Scenario] = &[
     listed(long("runtime-data", |cluster| run(cluster, &[PANDAS, R, FFMPEG]))),
     listed(long("runtime-workers", |cluster| run(cluster, &[JOBLIB, JUPYTER]))),
     listed(long("runtime-managed", |cluster| run(cluster, &[JAVA, NODE, GO]))),
+    programs::listed(long("runtime-julia", |cluster| run(cluster, &[JULIA, RINGS]))),
 ];
 
 pub(super) const fn listed(scenario: Scenario) -> Scenario {
@@ -43,6 +44,13 @@ const NODE: Program = program("node", "node hashes.js http");
 const GO: Program =
     Program { build: "GOCACHE=/var/cache/go go build sorts.go", ..program("go", "./sorts") };
 const FFMPEG: Program = Program { lead: 4, ..program("ffmpeg", "sh encode.sh") };
+const JULIA: Program = Program {
+    package: Some(Package::Julia),
+    ..program("julia", "/opt/julia/bin/julia -t 2 sums.jl")
+};
+/// Julia never uses its polling thread, and keeps `/proc/self/mem` only under a kernel that forces
+/// writes to it, which Debian's does not. This uses both.
+const RINGS: Program = program("rings", "python3 -S rings.py");
 
 fn run(cluster: &mut Cluster, programs: &[Program]) -> Result<()> {
     run_at(cluster, 1, programs, disturb)

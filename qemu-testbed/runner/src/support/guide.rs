@@ -17,6 +17,8 @@ use crate::place;
 
 /// The start of each example that a scenario runs in another form, and a part of its source.
 const EQUIVALENTS: &[(&str, &str)] = &[
+    // The scenario reads this one from the guide.
+    ("MPIR_CVAR_NOLOCAL=1 ", "the guide has no command with"),
     ("apt install postgresql-17", r#"unpack_on(cluster, node, "postgresql-17")"#),
     ("apt install ./clusterctl_*.deb", "dpkg --purge holond"),
     ("clusterctl key add --store", r#""vault", "--store "#),

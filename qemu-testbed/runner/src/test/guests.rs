@@ -39,7 +39,7 @@ const CLEAN: &str = "guests-clean";
 pub(super) const IMPLIED: [&str; 2] = [UP, CLEAN];
 
 fn all() -> impl Iterator<Item = &'static Scenario> {
-    order::unencrypted().chain(WIDE).chain(MIXED).chain(ENCRYPTED).chain(PLAIN)
+    groups(1).into_iter().flat_map(|group| group.scenarios)
 }
 
 /// The names of all scenarios.
