@@ -18,12 +18,13 @@ pub(crate) fn build() -> Result<Vec<(String, PathBuf)>> {
     let sources = place::repo().join("qemu-testbed/scenario/programs");
     let out = place::repo().join("target/programs");
     fs::create_dir_all(&out).with_context(|| format!("create {}", out.display()))?;
+    let with_extension = |wanted: &str| -> Result<Vec<PathBuf>> {
+        let paths = fs::read_dir(&sources)?.flatten().map(|entry| entry.path());
+        Ok(paths.filter(|path| path.extension().is_some_and(|it| it == wanted)).collect())
+    };
+    let headers = with_extension("h")?;
     let mut programs = Vec::new();
-    for entry in fs::read_dir(&sources)?.flatten() {
-        let source = entry.path();
-        if source.extension().is_none_or(|extension| extension != "c") {
-            continue;
-        }
+    for source in with_extension("c")? {
         let name = source.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let mut variants = vec![(name.clone(), "-pthread")];
         if STATIC.contains(&name.as_str()) {
@@ -31,7 +32,7 @@ pub(crate) fn build() -> Result<Vec<(String, PathBuf)>> {
         }
         for (name, flag) in variants {
             let program = out.join(&name);
-            if is_older(&program, &source) {
+            if headers.iter().chain([&source]).any(|input| is_older(&program, input)) {
                 let mut command = compiler()?;
                 command.args([flag, "-s", "-o"]).arg(&program).arg(&source);
                 process::output(command.arg("-lm"))?;
