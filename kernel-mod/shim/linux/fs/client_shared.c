@@ -67,9 +67,8 @@ ssize_t holonfs_shared_write(struct file *proxy, struct kiocb *iocb, struct iov_
 	if (holonfs_needs_own_append(iocb, from)) {
 		own.ki_pos = 0;
 		rc = holonfs_file_fops.write_iter(&own, from);
-		if (rc > 0)
-			vfs_llseek(proxy, own.ki_pos, SEEK_SET);
-		return rc;
+		/* Without the new position, a later write could overwrite this one. */
+		return rc > 0 ? min(vfs_llseek(proxy, own.ki_pos, SEEK_SET), 0) ?: rc : rc;
 	}
 	rc = holon_proxy_disk_io(proxy, from, -1);
 	/* The home's recall may arrive after the reply. */
