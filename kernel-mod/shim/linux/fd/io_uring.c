@@ -6,9 +6,11 @@
 #include <linux/file.h>
 #include <linux/fs.h>
 #include <linux/io_uring_types.h>
+#include <linux/kref.h>
 #include <linux/kthread.h>
 #include <linux/magic.h>
 #include <linux/mman.h>
+#include <linux/module.h>
 #include <linux/nospec.h>
 #include <linux/poll.h>
 #include <linux/sched/signal.h>
@@ -258,27 +260,44 @@ int kpi_ring_set(struct kpi_file *f, const struct kpi_ring *state, const u8 *mem
 	return 0;
 }
 
+/* The polling thread has a reference too, because the caller may be killed while it waits. */
 struct ring_adoption {
 	struct callback_head work;
-	struct io_ring_ctx *ctx;
+	struct kref users;
+	struct file *file;
 	struct cred *creds;
 	int nice;
 	struct completion done;
 };
 
+/* kpi_park_quiesce() covers the last instructions of the work at unload. */
+static void ring_adoption_free(struct kref *users)
+{
+	struct ring_adoption *it = container_of(users, struct ring_adoption, users);
+
+	if (it->file)
+		fput(it->file);
+	kfree(it);
+	module_put(THIS_MODULE);
+}
+
 /* Runs in the polling thread, which is the only user of sq_creds and is between two rounds. */
 static void ring_adopt(struct callback_head *work)
 {
 	struct ring_adoption *it = container_of(work, struct ring_adoption, work);
+	struct io_ring_ctx *ctx = it->file->private_data;
 
-	put_cred(xchg(&it->ctx->sq_creds, get_cred(it->creds)));
+	put_cred(xchg(&ctx->sq_creds, get_cred(it->creds)));
 	if (kpi_current_exiting()) {
 		abort_creds(it->creds);
 	} else {
 		kpi_creds_commit(it->creds, kpi_dumpable_set(0), false);
 		set_user_nice(current, it->nice);
 	}
+	/* A reference that outlasts the wait would look like a user outside the tree. */
+	fput(xchg(&it->file, NULL));
 	complete(&it->done);
+	kref_put(&it->users, ring_adoption_free);
 }
 
 static struct task_struct *ring_own_poller(const struct io_ring_ctx *ctx)
@@ -290,30 +309,45 @@ static struct task_struct *ring_own_poller(const struct io_ring_ctx *ctx)
 	return thread ? get_task_struct(thread) : NULL;
 }
 
-/* A signal that kills the caller also makes the thread run its work, which ends the wait. */
+static int ring_adopt_in(struct task_struct *thread, struct file *file, int nice)
+{
+	struct ring_adoption *it = kmalloc(sizeof(*it), GFP_KERNEL);
+	int rc;
+
+	if (!it)
+		return -ENOMEM;
+	*it = (struct ring_adoption){ .work.func = ring_adopt, .users = KREF_INIT(2),
+				      .file = get_file(file), .creds = prepare_creds(),
+				      .nice = nice };
+	init_completion(&it->done);
+	__module_get(THIS_MODULE);
+	rc = it->creds ? holon_task_work_add(thread, &it->work, TWA_SIGNAL) : -ENOMEM;
+	if (rc) {
+		if (it->creds)
+			abort_creds(it->creds);
+		ring_adoption_free(&it->users);
+		return rc;
+	}
+	/* Without memory for this, a stopped thread answers when it is continued. */
+	kpi_group_stop_run_work(thread);
+	rc = wait_for_completion_killable(&it->done) ? -EINTR : 0;
+	kref_put(&it->users, ring_adoption_free);
+	return rc;
+}
+
 int kpi_ring_adopt_poller(struct kpi_file *f, s32 nice)
 {
-	struct ring_adoption it = { .ctx = ring_of(f), .nice = clamp(nice, MIN_NICE, MAX_NICE),
-				    .done = COMPLETION_INITIALIZER_ONSTACK(it.done) };
+	const struct io_ring_ctx *ctx = ring_of(f);
 	struct task_struct *thread;
 	int rc;
 
-	if (!it.ctx || !(it.ctx->flags & IORING_SETUP_SQPOLL))
+	if (!ctx || !(ctx->flags & IORING_SETUP_SQPOLL))
 		return 0;
-	thread = ring_own_poller(it.ctx);
+	thread = ring_own_poller(ctx);
 	if (!thread)
 		return -EOPNOTSUPP;
 	kpi_ring_threads_block_stop();
-	init_task_work(&it.work, ring_adopt);
-	it.creds = prepare_creds();
-	rc = it.creds ? holon_task_work_add(thread, &it.work, TWA_SIGNAL) : -ENOMEM;
-	if (!rc) {
-		/* Without memory for this, a stopped thread answers when it is continued. */
-		kpi_group_stop_run_work(thread);
-		wait_for_completion(&it.done);
-	} else if (it.creds) {
-		abort_creds(it.creds);
-	}
+	rc = ring_adopt_in(thread, (struct file *)f, clamp(nice, MIN_NICE, MAX_NICE));
 	put_task_struct(thread);
 	return rc;
 }
