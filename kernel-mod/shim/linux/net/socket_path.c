@@ -75,9 +75,14 @@ static s64 socket_path_call_at(void *ctx, struct kpi_socket_call *call, const st
 		return kapi_syscall_socket_limit(PTR_ERR(text));
 	if (call->args[2]) {
 		/* A magic link can lead to a pipe, below a mount or into another namespace. */
-		rc = *text == '/' ? kern_path(text, 0, &again) : -ECONNREFUSED;
-		if (rc || d_inode(again.dentry) != d_inode(at->dentry))
-			return rc ?: -ENOENT;
+		if (*text != '/')
+			return -ECONNREFUSED;
+		rc = kern_path(text, 0, &again);
+		if (!rc && d_inode(again.dentry) != d_inode(at->dentry))
+			rc = -ENOENT;
+		/* At home, the link needs no path to its target. */
+		if (rc)
+			return rc == -EACCES || rc == -ENOENT ? kapi_syscall_socket_limit(rc) : rc;
 	}
 	call->cwd = (struct kpi_bytes){ text, strlen(text) };
 	rc = kapi_socket_call(ctx, call);
