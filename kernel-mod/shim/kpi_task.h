@@ -184,6 +184,8 @@ void kpi_started_set(u64 started_ns); /* own */
 /* own: the size of its requested CPU mask, or 0 if it has none. Copied if it fits. */
 u32 kpi_affinity_get(u8 *out, u32 len);
 bool kpi_affinity_fits(const u8 *set, u32 len);
+/* own: whether it may run on this CPU. */
+bool kpi_affinity_allows(u32 cpu);
 /* The thread may assume that all CPU numbers and NUMA node numbers are below these. */
 struct kpi_cpu_bounds {
 	u32 cpus, nodes;

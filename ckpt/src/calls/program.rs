@@ -36,6 +36,8 @@ pub struct Program {
     pub(super) own_user: Option<u32>,
     /// Instances of io_uring get no polling thread, whose requests would bypass the guard.
     pub omits_pollers: bool,
+    /// Tells whether the restorer may run on a CPU. A polling thread is not bound to any other.
+    pub has_cpu: Option<fn(u32) -> bool>,
 }
 
 /// Where a list begins.

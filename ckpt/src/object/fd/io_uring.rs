@@ -185,7 +185,11 @@ impl Description for IoUring {
         const CLOCK_BOOTTIME: u64 = 7;
         let Settings { poll_idle_ms, poll_cpu, uses_boot_time, workers_max, .. } = self.settings;
         let added = CQSIZE | if self.is_enabled_late() { R_DISABLED } else { 0 };
-        let dropped = if calls.omits_pollers { SQPOLL | SQ_AFF } else { 0 };
+        let dropped = match calls.has_cpu {
+            _ if calls.omits_pollers => SQPOLL | SQ_AFF,
+            Some(has_cpu) if !has_cpu(poll_cpu) => SQ_AFF,
+            _ => 0,
+        };
         let mut params = [Is(0); 15];
         params[0] = pair(0, self.cq_entries);
         params[1] = pair((self.setup_flags | added) & !dropped, poll_cpu);

@@ -419,3 +419,9 @@ pub fn has_cpus(affinity: &[u8]) -> bool {
     // SAFETY: the length is that of the slice.
     unsafe { raw::kpi_affinity_fits(affinity.as_ptr(), affinity.len() as u32) }
 }
+
+/// Whether the calling thread may run on this CPU.
+pub fn may_use_cpu(cpu: u32) -> bool {
+    // SAFETY: no condition on the caller; the shim checks the number.
+    unsafe { raw::kpi_affinity_allows(cpu) }
+}

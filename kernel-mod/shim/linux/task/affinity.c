@@ -44,6 +44,11 @@ bool kpi_affinity_fits(const u8 *set, u32 len)
 	return true;
 }
 
+bool kpi_affinity_allows(u32 cpu)
+{
+	return cpu < nr_cpu_ids && cpu_active(cpu) && cpumask_test_cpu(cpu, &current->cpus_mask);
+}
+
 /*
  * If the caller is confined, the CPUs that it would have otherwise: those of its job's init, which
  * is in the same cpuset. Else NULL. Needs RCU.

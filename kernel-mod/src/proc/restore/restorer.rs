@@ -162,7 +162,8 @@ impl ParkedThread {
         incoming.ready();
         incoming.wait_for(member, Phase::Apply)?;
         let part = &*member.freeze_image()?;
-        if !self.may_unbind()? {
+        let may_unbind = self.may_unbind()?;
+        if !may_unbind {
             self.report(check::affinities(part))?;
         }
         self.report(check::threads(current, &incoming.root().manifest, &member.manifest, part))?;
@@ -180,7 +181,8 @@ impl ParkedThread {
         let own_user = current.is_root().then_some(member.manifest.creds.user.effective);
         let cpu = xsave::change(current, &member.manifest, part)?;
         let omits_pollers = fd::io_uring::omits_pollers(incoming.process.job)?;
-        let input = FreezeInput { part, late, group, now, cpu, own_user, omits_pollers };
+        let input =
+            FreezeInput { part, late, group, now, cpu, own_user, omits_pollers, may_unbind };
         member.lists.lock().end(current, &input)?;
         if !part.files.descriptions.iter().any(FileKind::is_created) {
             return self.created(current);

@@ -13,7 +13,7 @@ use ckpt::{
 use kapi::{
     alloc::collected,
     mm::{memory_policy, Mm},
-    task::current::{CurrentTask, Stub},
+    task::current::{has_cpus, may_use_cpu, CurrentTask, Stub},
     uaccess::UserSlice,
     Errno, Result,
 };
@@ -56,6 +56,14 @@ pub(crate) struct FreezeInput<'a> {
     pub(crate) own_user: Option<u32>,
     /// See [`Program::omits_pollers`].
     pub(crate) omits_pollers: bool,
+    /// A thread loses a binding to CPUs that it cannot have here.
+    pub(crate) may_unbind: bool,
+}
+
+/// Whether the kernel would accept a binding. The restorer has all CPUs of its cpuset.
+fn can_bind(cpus: &[u8]) -> bool {
+    let bits = cpus.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 != 0));
+    has_cpus(cpus) && (0..).zip(bits).any(|(cpu, is_set)| is_set && may_use_cpu(cpu))
 }
 
 impl FreezeInput<'_> {
@@ -80,7 +88,7 @@ impl FreezeInput<'_> {
             }
             part.memory_policies.set_thread(program, thread.id, numa_nodes)?;
             rings.iter().try_for_each(|(fd, ring)| ring.register(program, *fd, thread.id))?;
-            if !thread.affinity.is_empty() && kapi::task::current::has_cpus(&thread.affinity) {
+            if !thread.affinity.is_empty() && (!self.may_unbind || can_bind(&thread.affinity)) {
                 program.bind(&thread.affinity)?;
             }
             program.load_thread(thread, &self.cpu)?;
@@ -129,6 +137,7 @@ impl Lists {
         let mut program = Program::default();
         ending.own_user.into_iter().for_each(|user| program.run_as_root_for(user));
         program.omits_pollers = ending.omits_pollers;
+        program.has_cpu = Some(may_use_cpu);
         let starts = ending.write(&mut program);
         self.map(current, program, &starts.map_err(|_| Errno::ENOMEM)?)
     }
