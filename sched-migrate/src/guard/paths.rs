@@ -250,7 +250,7 @@ pub fn is_own_entry(path: &[u8], pid: u32) -> bool {
 }
 
 /// The process whose directory a path leads into, and the rest below it or one of its threads.
-fn process_entry(path: &[u8]) -> Option<(u32, &[u8])> {
+pub fn process_entry(path: &[u8]) -> Option<(u32, &[u8])> {
     let (pid, entry) = split_name(path.strip_prefix(b"/proc/")?);
     let thread = entry.strip_prefix(b"task/").map(split_name);
     let of_thread = thread.filter(|(id, _)| number(id).is_some()).map(|(_, entry)| entry);

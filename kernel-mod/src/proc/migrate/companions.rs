@@ -4,6 +4,10 @@
 //! parent is killed. If the daemon still shares an open file, memory, a process group or a session
 //! with another tree, each would keep the other on this node. For a return, it is therefore made a
 //! *companion*: a part of that tree, whose root commits the move of both.
+//!
+//! A tree also depends on files that it has no descriptor for: those in its unread messages, and
+//! those that its epoll instances watch. A refusal would not reveal all such links, because nothing
+//! keeps a watched file from leaving.
 
 use alloc::vec::Vec;
 
@@ -27,7 +31,7 @@ use super::exclusion::Inspection;
 use crate::proc::{
     dump::outgoing::is_moving,
     inspect::members,
-    object::fd::path,
+    object::fd::{epoll, kernel_file, path},
     runtime::{rpc::lowest_version, Runtime},
     surrogate::record::{Role, RECORDS},
     types::{
@@ -50,16 +54,21 @@ impl Tree {
         &self.processes[0]
     }
 
-    /// Identifies what it could share: PIDs, and the addresses of open files and inodes.
+    /// Identifies what it could share: PIDs, and the addresses of open files and inodes. A watched
+    /// file is represented by the root of each tree among `all` that has it open.
     #[inline(never)]
-    fn keys(&self) -> Result<Vec<usize>> {
-        let mut keys = Vec::new();
+    fn keys(&self, all: &[Self]) -> Result<Vec<usize>> {
+        let (mut keys, mut closed) = (Vec::new(), epoll::Closed::default());
         let mut add = |key| keys.try_reserve(1).map(|()| keys.push(key));
         for Relative { task, is } in &self.processes {
             let mut ids = [is.pid, is.group, is.session].into_iter().filter(|id| *id > INIT.0);
             ids.try_for_each(|id| add(id as usize))?;
             each_file(task, |file, is_mapped| {
                 let info = file.info();
+                closed.add(task, file, &info)?;
+                if let Some(pid) = kernel_file::process_of(file, &info).filter(|it| *it > INIT.0) {
+                    add(pid as usize)?;
+                }
                 // These remain usable as they are when only some of their users leave.
                 let is_device = || !path::has_path(&info) && path::applies_to(file, &info);
                 if !is_mapped && (is_proxy(file) || is_device()) {
@@ -74,15 +83,53 @@ impl Tree {
                 Ok(both.try_for_each(&mut add)?)
             })?;
         }
+        // An entry whose file the tree has open itself needs no other tree.
+        for tree in [self].into_iter().chain(all) {
+            if !closed.is_empty() && tree.resolves(&mut closed)? {
+                add(tree.root().is.pid as usize)?;
+            }
+        }
         Ok(keys)
+    }
+
+    /// Removes the entries for the files that it has open, and returns whether there were any.
+    #[inline(never)]
+    fn resolves(&self, closed: &mut epoll::Closed) -> Result<bool> {
+        let mut has_any = false;
+        for Relative { task, .. } in &self.processes {
+            each_file(task, |file, _| {
+                has_any |= closed.remove(file);
+                Ok(())
+            })?;
+        }
+        Ok(has_any)
     }
 }
 
-/// Visits the open files of a process, and then (with `true`) its writable shared mappings. One
+/// The files of a process's descriptors, followed by those in the unread messages of its pairs.
+#[inline(never)]
+fn open_files(task: &Task) -> Result<Vec<FileRef>> {
+    let mut files =
+        collected(task.fds(FDS_MAX).unwrap_or_default().into_iter().map(|it| Ok(it.file)))?;
+    let (mut searched, mut at) = (Table::new(), 0);
+    while let Some(file) = files.get(at).filter(|_| files.len() <= FDS_MAX) {
+        at += 1;
+        let is_new = searched.get(file.identity()).is_none();
+        let Some(end) = file.pair_end(task).filter(|it| it.passed != 0 && is_new) else { continue };
+        searched.insert(file.identity(), ())?;
+        // This fails while the messages change. The next attempt looks again.
+        let passed = file.pair_passed(&end).unwrap_or_default();
+        files.try_reserve(passed.len())?;
+        files.extend(passed.into_iter().map(|(_, file)| file));
+    }
+    Ok(files)
+}
+
+/// Visits the [`open_files`] of a process, and then (with `true`) its writable shared mappings. One
 /// that has just exited has none.
 #[inline(never)]
 pub(crate) fn each_file(task: &Task, mut visit: impl FnMut(&FileRef, bool) -> Result) -> Result {
-    task.fds(FDS_MAX).unwrap_or_default().iter().try_for_each(|fd| visit(&fd.file, false))?;
+    open_files(task)?.iter().try_for_each(|file| visit(file, false))?;
     let mappings = task.mm().and_then(|mm| mm.vmas(VMAS_MAX)).unwrap_or_default();
     let shared = mappings.iter().filter(|it| is_writable_shared(it));
     shared.flat_map(|it| &it.file).try_for_each(|file| visit(file, true))
@@ -129,8 +176,12 @@ fn linked(proc: &Runtime, job: JobId, task: &Task) -> Result<Vec<Tree>> {
     // The references to the files must not be counted by a move that starts meanwhile.
     let root = GlobalPid::new(job.0, found[0].root().is.pid);
     let _inspection = Inspection::begin(proc, root).map_err(|_| Errno::EBUSY)?;
-    let mut others = collected(others.into_iter().map(|it| Ok((it.keys()?, it))))?;
-    let (mut used, mut keys) = (Table::new(), found[0].keys()?);
+    others.try_reserve(1)?;
+    others.append(&mut found);
+    let keys = collected(others.iter().map(|it| it.keys(&others)))?;
+    let mut others = collected(keys.into_iter().zip(others).map(Ok))?;
+    let (mut keys, own) = others.pop().ok_or(Errno::ESRCH)?;
+    let (mut used, mut found) = (Table::new(), collected([Ok(own)])?);
     while found.len() < MEMBERS_MAX {
         keys.iter().try_for_each(|key| used.insert(*key, ()))?;
         let has_surrogate = found.iter().any(|it| it.has_surrogate);

@@ -7,14 +7,20 @@
 
 use alloc::vec::Vec;
 
-use ckpt::object::fd::{
-    epoll::{Added, Epoll, Item, Source},
-    FileKind, Files,
+use ckpt::{
+    limits::FDS_MAX,
+    object::fd::{
+        epoll::{Added, Epoll, Item, Source},
+        FileKind, Files,
+    },
 };
 use kapi::{
     alloc::collected,
-    fd::{anon_files::EpollEntry, file_ref::FileRef},
-    task::current::CurrentTask,
+    fd::{
+        anon_files::EpollEntry,
+        file_ref::{FileInfo, FileRef},
+    },
+    task::{current::CurrentTask, Task},
     Errno,
 };
 use sched_migrate::{eligible::Fact, table::Table};
@@ -70,8 +76,7 @@ impl<'a> Entries<'a> {
         };
         // A signalfd reports the signals of the process that has added it, which is not recorded.
         // A child that has just inherited the instance can be ruled out, because it watches none.
-        if (signalfd::KIND.matches)(watched, &watched.info()) && has_other_watcher(holder, instance)
-        {
+        if is_signalfd(watched) && has_other_watcher(holder, instance) {
             return Err(Refusal::Blocked(Fact::EpollSignals));
         }
         Ok(self.found.insert((item.fd, watched.identity()), item).map_err(Errno::from)?)
@@ -104,6 +109,61 @@ fn has_other_watcher(Holder { member, tree }: Holder<'_>, file: &FileRef) -> boo
     let others =
         tree.all.iter().filter(|it| it.process != member.process && it.task.watches_signals());
     others.flat_map(|it| &it.snapshot.outline.fds).any(|fd| fd.file.identity() == file.identity())
+}
+
+/// Whether the file is an epoll instance.
+pub(crate) fn is_instance(file: &FileRef) -> bool {
+    (KIND.matches)(file, &file.info())
+}
+
+/// Whether the file is one whose entries are tied to the process that has added them.
+pub(crate) fn is_signalfd(file: &FileRef) -> bool {
+    (signalfd::KIND.matches)(file, &file.info())
+}
+
+/// The entries of running processes' instances whose descriptors do not lead to their files.
+#[derive(Default)]
+pub(crate) struct Closed {
+    entries: Vec<(FileRef, EpollEntry)>,
+    /// The identities of the instances that have been examined.
+    seen: Table<usize, ()>,
+}
+
+impl Closed {
+    /// Adds those of a process's file, if that is an instance. One with more than [`CLOSED_MAX`]
+    /// cannot move anyway.
+    #[inline(never)]
+    pub(crate) fn add(&mut self, task: &Task, file: &FileRef, info: &FileInfo) -> kapi::Result {
+        if !(KIND.matches)(file, info) || self.seen.get(file.identity()).is_some() {
+            return Ok(());
+        }
+        self.seen.insert(file.identity(), ())?;
+        let (fds, text) =
+            (task.fds(FDS_MAX).unwrap_or_default(), file.fdinfo().unwrap_or_default());
+        let is_open = |entry: &EpollEntry| {
+            let open =
+                fds.binary_search_by_key(&entry.fd, |it| it.fd).ok().and_then(|at| fds.get(at));
+            open.is_some_and(|it| file.has_epoll_entry(&it.file, entry))
+        };
+        let items = text.lines().filter_map(Item::parse);
+        let entries = items.map(|Item { fd, events, data, .. }| EpollEntry { data, fd, events });
+        for entry in entries.filter(|it| !is_open(it)).take(CLOSED_MAX) {
+            self.entries.try_reserve(1)?;
+            self.entries.push((file.clone(), entry));
+        }
+        Ok(())
+    }
+
+    /// Removes those that watch this file, and returns whether there were any.
+    pub(crate) fn remove(&mut self, watched: &FileRef) -> bool {
+        let before = self.entries.len();
+        self.entries.retain(|(instance, entry)| !instance.has_epoll_entry(watched, entry));
+        self.entries.len() != before
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
 }
 
 /// Corrects the entries that the restorer has added, and closes their spare descriptors.

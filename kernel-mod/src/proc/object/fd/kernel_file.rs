@@ -82,6 +82,12 @@ fn path_of(file: &FileRef, info: &FileInfo) -> Option<Vec<u8>> {
     Some(path)
 }
 
+/// The process or thread whose directory in `/proc` has the file.
+#[inline(never)]
+pub(crate) fn process_of(file: &FileRef, info: &FileInfo) -> Option<u32> {
+    paths::process_entry(&path_of(file, info)?).map(|(pid, _)| pid)
+}
+
 /// Whether it is an entry of a process that has been reaped on this node, so that every access
 /// fails. The directory of such a process still serves as its pidfd.
 fn has_ended(file: &FileRef, info: &FileInfo, path: &[u8]) -> bool {
