@@ -74,8 +74,28 @@ pub fn may_store(syscall: &Syscall) -> bool {
 }
 
 /// Whether such a call has had no effect if it fails with `EFAULT`, unlike a read from a stream.
-pub fn can_repeat(syscall: &Syscall) -> bool {
-    matches!(Call::from_number(syscall.number), Some(Call::pread64 | Call::preadv))
+/// `is_seekable` tells whether a descriptor's data stays unread if it cannot be stored.
+pub fn can_repeat(syscall: &Syscall, is_seekable: &dyn Fn(u32) -> bool) -> bool {
+    match Call::from_number(syscall.number) {
+        Some(Call::pread64 | Call::preadv) => true,
+        Some(Call::read | Call::readv | Call::preadv2 | Call::getdents | Call::getdents64) => {
+            is_seekable(int(syscall.args[0]))
+        }
+        _ => false,
+    }
+}
+
+/// Whether such a call can wait for any time before it stores to its buffer. A cached mapping may
+/// have become contested by then.
+#[rustfmt::skip]
+pub fn stores_late(syscall: &Syscall) -> bool {
+    use Call::*;
+    matches!(
+        Call::from_number(syscall.number),
+        Some(read | readv | preadv2 | vmsplice | recvfrom | recvmsg | recvmmsg | accept | accept4
+            | epoll_wait | epoll_pwait | epoll_pwait2 | wait4 | waitid | rt_sigtimedwait
+            | nanosleep | clock_nanosleep)
+    )
 }
 
 /// The local kernel rejects invalid arguments, and fails the other operations with `EFAULT`.
@@ -184,11 +204,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_read_at_an_offset_stores_without_consuming() {
+    fn only_a_read_from_a_file_stores_without_consuming() {
         let [read, write, pread, recvmsg] =
             [0, 1, 17, 47].map(|number| Syscall { number, args: [0; 6] });
         assert_eq!([&read, &write, &pread, &recvmsg].map(may_store), [true, false, true, true]);
-        assert_eq!([&read, &pread, &recvmsg].map(can_repeat), [false, true, false]);
+        let repeats = |is_so| [&read, &pread, &recvmsg].map(|it| can_repeat(it, &|_| is_so));
+        assert_eq!((repeats(false), repeats(true)), ([false, true, false], [true, true, false]));
+        assert_eq!([&read, &write, &pread, &recvmsg].map(stores_late), [true, false, false, true]);
     }
 
     #[test]

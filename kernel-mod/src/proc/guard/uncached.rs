@@ -23,7 +23,7 @@ use netproto::{
     GlobalPid, Slot,
 };
 use sched_migrate::guard::{
-    uncached::{can_repeat, check, may_store, AddressSpace, Use},
+    uncached::{can_repeat, check, may_store, stores_late, AddressSpace, Use},
     Syscall,
 };
 use vm_remote::uncached::{Instruction, Registers};
@@ -45,8 +45,24 @@ pub(crate) fn register() {
 /// consumed data by then, repeating it would hide the loss.
 fn call_failed(call: &syscall_guard::Syscall) -> bool {
     let call = Syscall { number: call.number, args: call.args };
-    let is_safe = can_repeat(&call) || check(&call, &Cached(|_| true)) != Some(Use::Buffer);
+    let is_safe =
+        can_repeat(&call, &is_seekable) || check(&call, &Cached(|_| true)) != Some(Use::Buffer);
     is_safe && return_home(Need::Required)
+}
+
+/// A read of holonfs advances the position only by what it has stored, unless the home has that.
+fn is_seekable(fd: u32) -> bool {
+    FileRef::of_fd(fd as i32)
+        .is_ok_and(|it| client::open_of(&it).is_some() && client::proxy_of(&it).is_none())
+}
+
+/// Whether a call of a balanced job would fail for good if its buffer's file got a second writer
+/// while it waits.
+fn has_exposed_buffer(call: &Syscall) -> bool {
+    syscall_guard::is_guarded()
+        && stores_late(call)
+        && check(call, &Cached(|_| true)) == Some(Use::Buffer)
+        && !can_repeat(call, &is_seekable)
 }
 
 /// Whether a call of a balanced job has a buffer in a cached mapping to which it must not store.
@@ -59,9 +75,12 @@ fn has_contested_buffer(call: &Syscall) -> bool {
 
 /// A transfer that began at home cannot be repeated, so it must not fail on its buffer.
 fn holds_call(call: &syscall_guard::Syscall) -> bool {
+    let call = Syscall { number: call.number, args: call.args };
     fs::has_mapped_files(uncached::current_job())
-        && check(&Syscall { number: call.number, args: call.args }, &OwnMemory) == Some(Use::Buffer)
-        && return_home(Need::Required)
+        && match check(&call, &OwnMemory) {
+            Some(Use::Buffer) => return_home(Need::Required),
+            _ => has_exposed_buffer(&call) && return_home(Need::Optional),
+        }
 }
 
 /// Decides on a system call. `None` if it has nothing to do with uncached memory.
@@ -69,11 +88,14 @@ pub(super) fn enter(current: &Current, call: &Syscall) -> Option<Action> {
     if !fs::has_mapped_files(uncached::current_job()) {
         return None;
     }
-    match check(call, &OwnMemory).or_else(|| has_contested_buffer(call).then_some(Use::Buffer))? {
-        Use::Wait(word, timeout) => Some(futex::wait(current, word, timeout)),
-        Use::Wake(word) => Some(futex::wake(current, word)),
-        Use::Restart => futex::resume_wait(current),
-        Use::Buffer => return_home(Need::Required).then_some(Action::Restart),
+    match check(call, &OwnMemory).or_else(|| has_contested_buffer(call).then_some(Use::Buffer)) {
+        Some(Use::Wait(word, timeout)) => Some(futex::wait(current, word, timeout)),
+        Some(Use::Wake(word)) => Some(futex::wake(current, word)),
+        Some(Use::Restart) => futex::resume_wait(current),
+        Some(Use::Buffer) => return_home(Need::Required).then_some(Action::Restart),
+        None => {
+            (has_exposed_buffer(call) && return_home(Need::Optional)).then_some(Action::Restart)
+        }
     }
 }
 
