@@ -8,6 +8,7 @@
 //! only gets the answer of the node that it runs on.
 
 mod calls;
+mod descriptors;
 pub mod displaced;
 pub mod files;
 mod memory_policy;
@@ -25,7 +26,9 @@ mod tests;
 pub mod uncached;
 
 use calls::{Call, Class};
+pub use descriptors::DescriptorChange;
 pub use own_state::SHARED_LEN_MAX;
+pub use pairs::SEND_BUFFER_MAX;
 pub use ring::{RingRequest, MOVABLE_RING_FLAGS};
 pub use sigio::O_ASYNC;
 
@@ -176,8 +179,10 @@ pub trait Caller {
     fn is_near_descriptor_limit(&self) -> bool;
     /// The same for the processes or the threads of its tree.
     fn is_near_task_limit(&self) -> bool;
-    /// The bytes of anonymous shared memory of this node that its tree maps.
-    fn shared_len(&self) -> u64;
+    /// Counts this much further anonymous shared memory, if a move can still copy its tree's.
+    fn reserve_shared(&self, len: u64) -> bool;
+    /// Whether this change would keep its tree from moving.
+    fn is_pinned_by(&self, change: DescriptorChange) -> bool;
     /// Whether it is the main thread of a process that has others.
     fn leads_other_threads(&self) -> bool;
     /// Whether its process has further threads.
@@ -223,6 +228,7 @@ pub fn check(syscall: &Syscall, caller: &dyn Caller) -> Verdict {
         Verdict::Local => own_state::check_descriptors(call, caller)
             .or_else(|| sigio::check_owner(call, args, caller))
             .or_else(|| pairs::check(call, args, caller))
+            .or_else(|| descriptors::check(call, args, caller))
             .unwrap_or(verdict),
         _ => verdict,
     }

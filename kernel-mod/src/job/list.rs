@@ -5,6 +5,7 @@ use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use ckpt::cpu::{Features, Reliance};
 use holon_uapi::proc::PROXY_SAVED_GID;
 use kapi::{
+    mm::evict::WeakMm,
     task::{current, syscall_guard::Hooked, JobNamespaces, PidNs, Task},
     Errno, Result,
 };
@@ -54,6 +55,9 @@ pub(crate) struct Job {
     pub(crate) tick_offset_ns: Option<i64>,
     /// Until when the last reading of its home's memory and load is used, and that reading.
     pub(crate) home_sysinfo: (u64, Option<Box<Sysinfo>>),
+    /// The address space that has last mapped anonymous shared memory here, and how much more its
+    /// tree may map.
+    pub(crate) shared_room: Option<(WeakMm, u64)>,
     /// Which other programs are worth placing.
     pub(crate) history: History,
     /// The nodes that may run those programs.

@@ -16,6 +16,7 @@ pub(crate) mod groups;
 mod held;
 pub(crate) mod kernel_files;
 pub(crate) mod kill;
+mod pins;
 pub(crate) mod relatives;
 mod search;
 pub(crate) mod stubs;

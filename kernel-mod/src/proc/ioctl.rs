@@ -163,6 +163,7 @@ fn job_add(_file: &OpenFile, arg: u64) -> Result<u64> {
         first_listed_ns: None,
         tick_offset_ns: None,
         home_sysinfo: (0, None),
+        shared_room: None,
         history: Default::default(),
         targets: Default::default(),
         on_guest_exit: remote_fd::revoke_sockets,

@@ -565,6 +565,9 @@ def pairs_never_stay_behind(s: Stage) -> None:
     s.far("os.listdir('/proc/self/fd') == open_fds", True)
     seen = s.far.ask("pair_states.observe(states)")
     assert seen == expected, f"{seen}, not {expected}"
+    s.far("next(queue := pair_states.long_queue())")
+    s.tour("node3", "node2")
+    s.far("is_proxy(next(queue)), queue.close()", (False, None))
     s.far("next(traffic := pair_states.traffic())")
     s.tour("node3", "node1", "node2")
     s.far("next(traffic)", ([0, 0], [1]))

@@ -163,18 +163,24 @@ def closed_peers() -> State:
 
 
 def attributes() -> State:
-    """The kernel permits buffers of 4 MiB."""
     sender, receiver = socket.socketpair()
     os.fchmod(receiver.fileno(), 0o640)
     os.fchown(receiver.fileno(), -1, group := max(os.getgroups()))
     sender.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    yield None
+    found = os.fstat(receiver.fileno())
+    yield creator(receiver) == os.getpid(), found.st_mode, found.st_gid == group
+    yield sender.getsockopt(SOL_SOCKET, socket.SO_KEEPALIVE)
+
+
+def long_queue() -> State:
+    """The kernel permits buffers of 4 MiB. Only a requested move takes such a pair along."""
+    sender, receiver = socket.socketpair()
     sender.setsockopt(SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
     data = bytes(range(251)) * 5000
     assert sender.send(data, socket.MSG_DONTWAIT) == len(data)
     yield None
-    found = os.fstat(receiver.fileno())
-    yield creator(receiver) == os.getpid(), found.st_mode, found.st_gid == group
-    yield sender.getsockopt(SOL_SOCKET, socket.SO_KEEPALIVE), receiver.recv(1 << 21) == data
+    yield receiver if receiver.recv(1 << 21) == data else None
 
 
 def numbered(number: int) -> int:

@@ -162,11 +162,11 @@ fn unsupported(caller: &dyn Caller) -> Verdict {
     Home(Cause::FileOperation).if_balanced(caller)
 }
 
-fn type_of(fd: u32, caller: &dyn Caller) -> Option<FileType> {
+pub(super) fn type_of(fd: u32, caller: &dyn Caller) -> Option<FileType> {
     caller.descriptor(fd, None).map(|it| it.kind)
 }
 
-fn is_remote(file: FileClass) -> bool {
+pub(super) fn is_remote(file: FileClass) -> bool {
     !matches!(file, FileClass::Holonfs | FileClass::Local)
 }
 

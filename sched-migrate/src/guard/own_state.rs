@@ -3,7 +3,7 @@
 
 use super::{
     calls::Call,
-    files, int, memory_policy, relatives, Caller, Cause, FileClass,
+    files, int, memory_policy, relatives, Caller, Cause, DescriptorChange, FileClass,
     Verdict::{self, Home, Local, PreferHome},
 };
 
@@ -12,6 +12,7 @@ pub const SHARED_LEN_MAX: u64 = 16 << 20;
 const PROT_WRITE: u64 = 0x2;
 const PROT_EXEC: u64 = 0x4;
 const SIGCHLD: u64 = 17;
+const VFORK: u64 = 0x4000;
 
 pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     const EXIT_SIGNAL: u64 = 0xff;
@@ -21,7 +22,8 @@ pub(super) fn check(call: Call, args: &[u64; 6], caller: &dyn Caller) -> Verdict
         Call::mmap => mmap(args, caller),
         // The other rules concern only balanced jobs, and some of their questions are expensive.
         _ if !caller.is_balanced() && call != Call::prctl => Local,
-        Call::fork | Call::vfork => clone(0, SIGCHLD, caller),
+        Call::fork => clone(0, SIGCHLD, caller),
+        Call::vfork => clone(VFORK, SIGCHLD, caller),
         Call::clone => clone(args[0] & !EXIT_SIGNAL, args[0] & EXIT_SIGNAL, caller),
         Call::clone3 => caller
             .word(args[0])
@@ -117,12 +119,16 @@ fn mmap(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     const FIXED: u64 = 0x10;
     const ANONYMOUS: u64 = 0x20;
     const HUGETLB: u64 = 0x4_0000;
-    /// Adding up the caller's shared memory takes too long for each small mapping.
-    const COUNTED_LEN_MIN: u64 = 64 << 10;
+    const PAGE_LEN: u64 = 4096;
     let [_, len, protection, flags, fd, _] = *args;
     let is_too_much = || {
-        let is_counted = len >= COUNTED_LEN_MIN && caller.is_balanced();
-        len.saturating_add(if is_counted { caller.shared_len() } else { 0 }) > SHARED_LEN_MAX
+        len > SHARED_LEN_MAX
+            || caller.is_balanced() && !caller.reserve_shared(len.next_multiple_of(PAGE_LEN))
+    };
+    // Of the devices of this node, only `/dev/zero` can be mapped.
+    let is_zero = || {
+        !files::is_remote(caller.file(int(fd)))
+            && files::type_of(int(fd), caller) == Some(files::FileType::Device)
     };
     // holonfs takes the caller home if the file has another writer, but a call that has already
     // replaced a mapping cannot be made again.
@@ -131,10 +137,10 @@ fn mmap(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
         && caller.file(int(fd)) == FileClass::Holonfs;
     if (flags & HUGETLB != 0 || protection == PROT_EXEC || cannot_wait) && caller.is_balanced() {
         PreferHome(Cause::Pins)
+    } else if flags & SHARED != 0 && (flags & ANONYMOUS != 0 || is_zero()) && is_too_much() {
+        PreferHome(Cause::Pins)
     } else if flags & ANONYMOUS == 0 {
         files::check(Call::mmap, args, caller)
-    } else if flags & SHARED != 0 && is_too_much() {
-        PreferHome(Cause::Pins)
     } else {
         Local
     }
@@ -144,14 +150,18 @@ fn clone(flags: u64, exit_signal: u64, caller: &dyn Caller) -> Verdict {
     const VM: u64 = 0x100;
     const FS: u64 = 0x200;
     const FILES: u64 = 0x400;
-    const VFORK: u64 = 0x4000;
     const PARENT: u64 = 0x8000;
     const THREAD: u64 = 0x1_0000;
     /// The flags up to `CLONE_CHILD_SETTID` other than `CLONE_NEWNS`, and `CLONE_CLEAR_SIGHAND`.
     /// The others create namespaces, choose a cgroup, or are newer than this table.
     const KNOWN: u64 = 0x1_01fd_ff00;
     let is_ordinary = match flags & (THREAD | VFORK) {
-        0 => flags & (VM | FS | FILES) == 0 && exit_signal == SIGCHLD && !caller.is_sandboxed(),
+        0 => {
+            flags & (VM | FS | FILES) == 0
+                && exit_signal == SIGCHLD
+                && !caller.is_sandboxed()
+                && !caller.is_pinned_by(DescriptorChange::Fork)
+        }
         VFORK => !caller.is_sandboxed(),
         _ => flags & (FS | FILES) == FS | FILES,
     };
@@ -197,6 +207,13 @@ mod tests {
         tests::{syscall, Fake, MOVED},
     };
     use super::*;
+
+    #[test]
+    fn the_smallest_shared_mapping_counts() {
+        let call = syscall("mmap", &[0, 1, 3, 0x21]);
+        assert_eq!(check(&call, &MOVED), Local);
+        assert_eq!(check(&call, &Fake { is_full: true, ..MOVED }), PreferHome(Cause::Pins));
+    }
 
     #[test]
     fn only_a_binding_to_cpus_that_this_node_lacks_is_made_at_home() {

@@ -4,7 +4,7 @@
 //! requests without any system call, so a ring has none while it is away from home. It looks as if
 //! that thread were asleep, and the call that is to wake it takes the process home.
 
-use super::{calls::Call, check_proxies, int, Caller, Cause, FileClass, Verdict};
+use super::{calls::Call, check_proxies, descriptors, int, Caller, Cause, FileClass, Verdict};
 
 /// A submission queue entry. The meaning of its fields depends on the operation.
 #[derive(Clone, Copy, Debug, Default)]
@@ -92,6 +92,9 @@ fn check_request(request: &RingRequest, caller: &dyn Caller) -> Option<Verdict> 
             home_if(is_fixed_file || caller.file(fd) == FileClass::Remote)
         }
         _ if is_fixed_file => None,
+        EPOLL_CTL => {
+            descriptors::check(Call::epoll_ctl, &[fd.into(), len.into(), off, 0, 0, 0], caller)
+        }
         CONNECT => like(Call::connect, off),
         CLOSE => like(Call::close, 0),
         SEND | WRITE | WRITE_FIXED => like(Call::write, len.into()),

@@ -14,6 +14,7 @@ pub(super) struct Fake<'a> {
     /// It has all that a move can carry.
     pub(super) is_full: bool,
     pub(super) has_address: bool,
+    pub(super) pinned_by: Option<DescriptorChange>,
 }
 
 pub(super) const MOVED: Fake<'_> = Fake {
@@ -24,6 +25,7 @@ pub(super) const MOVED: Fake<'_> = Fake {
     fs_type: None,
     is_full: false,
     has_address: false,
+    pinned_by: None,
 };
 pub(super) const UNBALANCED: Fake<'_> = Fake { is_balanced: false, ..MOVED };
 
@@ -138,12 +140,12 @@ impl Caller for Fake<'_> {
         pid == 22
     }
 
-    fn shared_len(&self) -> u64 {
-        if self.is_full {
-            SHARED_LEN_MAX
-        } else {
-            0
-        }
+    fn reserve_shared(&self, _len: u64) -> bool {
+        !self.is_full
+    }
+
+    fn is_pinned_by(&self, change: DescriptorChange) -> bool {
+        self.pinned_by == Some(change)
     }
 
     fn queued(&self, _ring: u32, _is_registered: bool, index: u32) -> Option<RingRequest> {

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use ckpt::{
-    limits::{FDS_MAX, MEMBERS_MAX, THREADS_MAX, VMAS_MAX},
+    limits::{FDS_MAX, MEMBERS_MAX, THREADS_MAX},
     object::memory_policy::{MemoryPolicies, Policy},
 };
 use kapi::{
@@ -17,9 +17,8 @@ use kapi::{
     uaccess, Errno,
 };
 use netproto::GlobalPid;
-use sched_migrate::{
-    guard::{files::Descriptor, relatives::Detachment, Caller, FileClass, RingRequest},
-    table::Table,
+use sched_migrate::guard::{
+    files::Descriptor, relatives::Detachment, Caller, DescriptorChange, FileClass, RingRequest,
 };
 
 use super::root_of_tree;
@@ -40,7 +39,7 @@ fn home_has_version(version: u32) -> bool {
 }
 
 /// The main threads of the caller's tree. Empty if they cannot be listed.
-fn processes_of_tree() -> Vec<Relative> {
+pub(super) fn processes_of_tree() -> Vec<Relative> {
     let mut all = root_of_tree().and_then(|it| it.0.relatives(THREADS_MAX)).unwrap_or_default();
     all.retain(|it| it.is.pid == it.is.tid);
     all
@@ -144,17 +143,12 @@ impl Caller for Guest<'_> {
             && count().map_or_else(|errno: Errno| errno == Errno::E2BIG, |n| n >= near(MEMBERS_MAX))
     }
 
-    fn shared_len(&self) -> u64 {
-        let mut lengths = Table::new();
-        for Relative { task, .. } in processes_of_tree() {
-            let mappings = task.mm().and_then(|mm| mm.vmas(VMAS_MAX)).unwrap_or_default();
-            for file in mappings.iter().flat_map(|it| &it.file).filter(|it| it.is_segment()) {
-                if lengths.insert(file.identity(), file.info().size).is_err() {
-                    return u64::MAX;
-                }
-            }
-        }
-        lengths.iter().map(|(_, len)| *len).sum()
+    fn reserve_shared(&self, len: u64) -> bool {
+        super::pins::reserve_shared(len).unwrap_or(false)
+    }
+
+    fn is_pinned_by(&self, change: DescriptorChange) -> bool {
+        super::pins::is_pinned_by(change).unwrap_or(false)
     }
 
     fn has_other_threads(&self) -> bool {

@@ -17,7 +17,7 @@ pub(crate) mod io_uring;
 pub(crate) mod kernel_file;
 pub(crate) mod node_socket;
 pub(crate) mod opener;
-mod own_memory;
+pub(crate) mod own_memory;
 pub(crate) mod path;
 pub(crate) mod pidfd;
 pub(crate) mod pipe;

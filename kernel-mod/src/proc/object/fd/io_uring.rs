@@ -162,6 +162,11 @@ pub(crate) fn descriptors(outline: &Outline, mappings: &[Mapping]) -> Result<Tab
     Ok(found)
 }
 
+/// Whether the file is an instance.
+pub(crate) fn is_instance(file: &FileRef) -> bool {
+    (KIND.matches)(file, &file.info())
+}
+
 /// The kind of a mapping, if it is one of those.
 pub(crate) fn mapping(snapshot: &ProcessSnapshot, mapping: &Mapping) -> Option<VmaKind> {
     let fd = *snapshot.ring_fds.get(mapping.start)?;

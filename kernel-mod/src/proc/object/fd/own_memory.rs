@@ -27,7 +27,7 @@ fn owner_of(file: &FileRef, info: &FileInfo) -> Option<u32> {
 
 /// Whether it is the memory of any process. An exec that inherits it has to stay on this node.
 #[inline(never)]
-pub(super) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
+pub(crate) fn applies_to(file: &FileRef, info: &FileInfo) -> bool {
     owner_of(file, info).is_some()
 }
 

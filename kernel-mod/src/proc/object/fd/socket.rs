@@ -23,6 +23,7 @@ use kapi::{
 use netproto::Pid;
 use sched_migrate::{
     eligible::{Fact, Object},
+    guard::SEND_BUFFER_MAX,
     table::Table,
 };
 
@@ -31,9 +32,12 @@ use crate::proc::{
     object::address,
     types::{
         file::is_proxy,
+        queues::SHORT_QUEUE_MAX,
         tree::{Member, ProcessTree},
     },
 };
+
+const _: () = assert!(2 * SEND_BUFFER_MAX <= SHORT_QUEUE_MAX);
 
 /// An end of a pair, with its state.
 type Open<'a> = (&'a FileRef, socket_pair::End);
@@ -79,8 +83,9 @@ fn can_move(tree: &ProcessTree, first: &Member, (file, end): &Open<'_>) -> bool 
     let can_differ = tree.reader_version >= UnixState::CLUSTER_VERSION
         && !tree.copies_state
         && (!tree.is_at_home || is_in_tree(end.creator));
+    let may_be_stranded = end.has_idle_options || end.settings.send_buffer > SEND_BUFFER_MAX;
     (is_as_new && end.peer != 0 || can_differ)
-        && !(end.has_idle_options && tree.is_automatic && tree.is_at_home)
+        && !(may_be_stranded && tree.is_automatic && tree.is_at_home)
         && (end.settings.owner == 0 || is_in_tree(end.settings.owner))
         && (!tree.is_frozen || tree.sharing.is_private(file) && tree.queues.can_carry(file, end))
 }
