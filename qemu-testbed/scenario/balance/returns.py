@@ -1,5 +1,5 @@
-"""returns.py states|daemons|CALL...: whatever a balanced tree has done away from home, a call that
-needs the home gives the home's result. The calls are in return_calls.py."""
+"""returns.py states|objects|daemons|CALL...: whatever a balanced tree has done away from home, a
+call that needs the home gives the home's result. The calls are in return_*.py."""
 import ctypes
 import errno
 import os
@@ -17,6 +17,12 @@ GROUPS = {
                "with_signalling_pipe()", "with_timer_on_child()", "with_children_left_in_group()",
                "with_shared_memory_in_children()", "while_home_is_not_ready()",
                "set_id_without_return()"],
+    "objects": ["with_two_signalfds()", "with_passed_signal_watch()",
+                "with_small_mappings(4200, 1)", "with_small_mappings(300, 60_000, '/dev/zero')",
+                "with_inherited_memory_file()", "with_closed_ring(os.close)",
+                "with_closed_ring(lambda fd: os.closerange(fd, fd + 2))",
+                "with_read_into_mapping()", "with_large_buffers()",
+                "with_address_below_forbidden_directory()", "with_cpus_that_home_denies()"],
     "daemons": ["with_daemon('session', False)", "with_daemon('lost session', False)",
                 "with_daemon('lost session', True)", "with_daemon('lost group', True)",
                 "with_daemon('zombie session', False)", "with_orphans_of_killed_root()",
@@ -30,6 +36,7 @@ def start(*flags: str) -> Actor:
     actor = Actor(" ".join(["clusterctl run", *flags, "-- python3"]))
     actor(f"sys.path.append({os.path.dirname(os.path.abspath(__file__))!r})")
     actor(f"from return_calls import *; os.chdir({DIRECTORY!r})")
+    actor("from return_objects import *")
     return actor
 
 
@@ -103,6 +110,25 @@ def with_passing_blocker(_: Actor) -> None:
     actor.move("node2")
     actor("while_blocked_by(pin())", (-1, errno.ENOENT))
     actor.end()
+
+
+def with_inherited_memory_file(actor: Actor) -> None:
+    actor("memory = os.open('/proc/self/mem', os.O_RDONLY)")
+    actor.move("node2")
+    actor("with_memory_of_parent(memory)", ("((-1, 2), b'parent')", 0))
+
+
+def with_cpus_that_home_denies(actor: Actor) -> None:
+    """A thread and a ring's polling thread are bound to a CPU that the home has, but withholds."""
+    actor("ring = new_ring(SQPOLL | SQ_AFF, 1)")
+    actor.move("node2")
+    actor("os.sched_setaffinity(0, [1])")
+    limit = "systemctl set-property --runtime user-$(id -u user).slice AllowedCPUs="
+    sh(f"{limit}0")
+    try:
+        actor("needs_home(), os.sched_getaffinity(0), os.close(ring)", ((-1, 2), {0}, None))
+    finally:
+        sh(f"{limit}$(cat /sys/devices/system/cpu/online); {limit}")
 
 
 def compare(actor: Actor, call: str) -> None:
