@@ -90,9 +90,24 @@ int kpi_syscall_replace_result(u64 value); /* the verdict must be KPI_SYSCALL_RU
 int kpi_syscall_replace_argument(size_t index, u64 value); /* likewise; the first or second */
 int kpi_syscall_replace_call(u32 number, u64 first); /* likewise */
 s64 kapi_syscall_deferred(void *data, bool runs);
-/* Soon has kapi_syscall_missed() give the result of some calls that fail with ESRCH at home. */
-void kpi_syscall_watch_missed(void);
-s64 kapi_syscall_missed(const struct kpi_syscall *call);
+
+/* --- calls at home that may concern another node (task/syscall_missed.c) --- */
+
+#define KPI_HOLD_NEVER 0
+#define KPI_HOLD_FOR_PROXY 1
+#define KPI_HOLD_FOR_STAND_IN 2 /* also for a surrogate, or a process that is leaving */
+#define KPI_HOLD_ALWAYS 3
+#define KPI_PROXY_SAVED_GID 0xfffffffe
+
+struct kpi_syscall_watch {
+	u32 hold; /* when the call must not run */
+	u32 argument; /* the first or second, which names the process */
+	s32 result; /* after which one that has run is looked at */
+};
+
+void kpi_syscall_watch_missed(void); /* soon has the next two called */
+bool kapi_syscall_watch(const struct kpi_syscall *call, struct kpi_syscall_watch *out); /* atomic */
+bool kapi_syscall_missed(const struct kpi_syscall *call, s64 *result); /* false: the kernel's */
 
 /* --- load (task/load.c); the fields are described in uapi/src/load.rs --- */
 

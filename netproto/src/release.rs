@@ -13,6 +13,10 @@ pub const PROGRESS: u32 = 10;
 /// The first version that restores the orphans of a tree in groups and sessions of their own.
 pub const COMPANIONS: u32 = 11;
 
+/// The first version that knows [`crate::msg::file::Op::RECALL`] and
+/// [`crate::msg::process::Scope::MEMBERS`].
+pub const RECALLS: u32 = 11;
+
 /// The first version that supports rolling upgrades.
 const FIRST_ROLLING: u32 = 8;
 

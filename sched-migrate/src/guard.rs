@@ -7,6 +7,7 @@
 //! This is not a security boundary. A program that changes a path while its call is in progress
 //! only gets the answer of the node that it runs on.
 
+pub mod at_home;
 mod calls;
 mod descriptors;
 pub mod displaced;

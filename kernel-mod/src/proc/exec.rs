@@ -36,7 +36,7 @@ use sched_migrate::{
 use super::{
     dump::outgoing::{is_moving, Outgoing, OutgoingKind, Verdict, OUTGOING},
     guard,
-    inspect::{facts, snapshot},
+    inspect::{facts, members::has_subreaper_above, snapshot},
     migrate::{
         exclusion::wait_for_inspections,
         finish,
@@ -285,9 +285,14 @@ fn choose_learned(
     Some(Choice { process, init, target, wait, requester, is_set_id: false, is_learned: true })
 }
 
-/// Whether placement is suspended for the process, because a migration needs it on this node.
+/// Whether placement is suspended for the process, because a migration needs it on this node, or a
+/// subreaper would miss its orphans.
 fn is_placement_suspended(process: GlobalPid, tables: &Tables) -> bool {
-    let is_suspended = |job: &list::Job| clock::now_ns() < job.place_from_ns || job.is_relocating();
+    let is_suspended = |job: &list::Job| {
+        clock::now_ns() < job.place_from_ns
+            || job.is_relocating()
+            || job.balance && tables.jobs.find(process).is_ok_and(|it| has_subreaper_above(&it))
+    };
     tables.jobs.get(process.job).is_ok_and(is_suspended) || is_moving(tables, process)
 }
 

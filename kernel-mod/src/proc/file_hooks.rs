@@ -10,7 +10,7 @@ use kapi::{
 use netproto::{
     msg::{
         file::{Op, Request, Terminal},
-        process::SignalRequest,
+        process::{Recall, SignalRequest},
     },
     GlobalPid, Slot,
 };
@@ -18,7 +18,7 @@ use sched_migrate::guard::relatives::Membership;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{
-    guard::{groups, kernel_files, kill::Signal, relatives, root_of},
+    guard::{at_home, groups, kernel_files, kill::Signal, relatives, root_of},
     migrate::homeward::{self, ReturnReason},
     terminal::{origin, Proxy},
 };
@@ -70,6 +70,9 @@ fn serve(from: Slot, header: Request, data: &[u8]) -> Option<Result> {
                 reply_from_worker(from, header, move || signal.raise().map(empty))
             })
         }
+        Op::RECALL => Recall::read_from_bytes(data).map_err(|_| Errno::EPROTO).and_then(|recall| {
+            reply_from_worker(from, header, move || at_home::serve(process, recall).map(empty))
+        }),
         Op::IDS => reply_from_worker(from, header, move || {
             Ok((0, copied_vec(groups::ids_here(process)?.as_bytes())?))
         }),

@@ -3,6 +3,7 @@
 //! tree migrates home, and the call is made again there.
 
 pub(crate) mod aliases;
+pub(crate) mod at_home;
 mod caller;
 pub(crate) mod cpu;
 pub(crate) mod cpu_waits;
@@ -73,8 +74,12 @@ impl Hook for Guard {
         stubs::trapped(current, call, path)
     }
 
-    fn missed(&self, current: &Current, call: &syscall_guard::Syscall) -> Result<u64> {
-        relatives::missed(current, &Syscall { number: call.number, args: call.args })
+    fn watch(&self, call: &syscall_guard::Syscall) -> Option<syscall_guard::Watch> {
+        at_home::watch(&Syscall { number: call.number, args: call.args })
+    }
+
+    fn missed(&self, current: &Current, call: &syscall_guard::Syscall) -> Option<Result<u64>> {
+        at_home::missed(current, &Syscall { number: call.number, args: call.args })
     }
 
     fn open_at_home(&self) -> Errno {

@@ -20,6 +20,10 @@ impl Op {
     pub const DEATH_SIGNAL: Self = Self(67);
     /// The data of the reply are the [`StatFields`] of a process or surrogate.
     pub const RELATIVES: Self = Self(68);
+    /// Sends the trees that have a thread, or members of a group, to their home. The data is a
+    /// [`Recall`]. `EBUSY` means that they are on their way, `EREMOTE` that they cannot move, and
+    /// `ESRCH` that none is left.
+    pub const RECALL: Self = Self(69);
 }
 
 /// Fields 4 to 8 of `/proc/PID/stat`: the parent, group, session, terminal and foreground group.
@@ -51,6 +55,19 @@ impl Scope {
     pub const GROUP: Self = Self(2);
     /// The other members of a surrogate's group.
     pub const REST_OF_GROUP: Self = Self(3);
+    /// The members of a process group that no surrogate passes its signals to. The signal 0 fails
+    /// with `EBUSY` while one is moving.
+    pub const MEMBERS: Self = Self(4);
+}
+
+/// Why a home wants processes back.
+#[derive(Debug, Clone, Copy, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
+#[repr(C)]
+pub struct Recall {
+    /// The number of the system call that is waiting for them.
+    pub call: U32,
+    /// [`Scope::THREAD`] or [`Scope::GROUP`].
+    pub scope: Scope,
 }
 
 /// A signal that a process sends.
@@ -63,8 +80,8 @@ pub struct SignalRequest {
     pub sender: Sender,
     /// The sender's session, within which `SIGCONT` needs no permission.
     pub session: U32,
-    /// Unless it is 0, the process that the thread must be in, or the group that is meant instead
-    /// of the surrogate's.
+    /// Unless it is 0, the process that the thread must be in, the group that is meant instead of
+    /// the surrogate's, or the surrogate that is left out of [`Scope::MEMBERS`].
     pub within: U32,
     /// Who receives it.
     pub scope: Scope,

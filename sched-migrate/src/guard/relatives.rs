@@ -183,8 +183,8 @@ pub fn signal_by_pid(call: &Syscall, pid: u32, caller: &dyn Caller) -> Option<Sy
     Some(Syscall { number, args: [pid.into(), signal, info, 0, 0, 0] })
 }
 
-const PRIO_PROCESS: u32 = 0;
-const IOPRIO_WHO_PROCESS: u32 = 1;
+pub(super) const PRIO_PROCESS: u32 = 0;
+pub(super) const IOPRIO_WHO_PROCESS: u32 = 1;
 
 /// The process or thread whose CPU time a clock measures. A negative clock ID consists of the
 /// complement of a PID or a descriptor, and three bits for its kind.
@@ -209,7 +209,7 @@ fn process(id: u32, caller: &dyn Caller) -> Verdict {
     }
 }
 
-fn is_id(argument: u32) -> bool {
+pub(super) fn is_id(argument: u32) -> bool {
     i32::try_from(argument).is_ok_and(|id| id > 0)
 }
 

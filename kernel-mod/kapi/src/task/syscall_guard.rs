@@ -21,6 +21,13 @@ pub use crate::raw::kpi_caller_rights as CallerRights;
 pub use crate::raw::kpi_ring_request as RingRequest;
 /// A call's number and arguments.
 pub use crate::raw::kpi_syscall as Syscall;
+/// When [`Hook::missed`] is to see a call.
+pub use crate::raw::kpi_syscall_watch as Watch;
+pub use crate::raw::{
+    KPI_HOLD_ALWAYS as HOLD_ALWAYS, KPI_HOLD_FOR_PROXY as HOLD_FOR_PROXY,
+    KPI_HOLD_FOR_STAND_IN as HOLD_FOR_STAND_IN, KPI_HOLD_NEVER as HOLD_NEVER,
+    KPI_PROXY_SAVED_GID as PROXY_SAVED_GID,
+};
 
 /// What happens to a call.
 pub enum Action {
@@ -60,16 +67,19 @@ pub enum Hooked {
     Hiding = raw::KPI_HOOK_HIDING,
 }
 
-/// Decides on calls. All methods run in the calling task and may sleep.
+/// Decides on calls. All methods run in the calling task, and all but [`Hook::watch`] may sleep.
 pub trait Hook: Sync {
     /// A call has entered the kernel.
     fn enter(&self, current: &Current, call: &Syscall, why: Hooked) -> Action;
     /// `rt_sigreturn` has entered it, in a job whose signal frames are
     /// [watched](CurrentTask::watch_signal_frames). Returns whether it is to be rewound.
     fn sigreturn(&self, current: &Current, number: u32) -> bool;
-    /// A call of a balanced job has not found its process on the home. Returns its result. Signals
-    /// and the `ERESTART*` codes act as they do for [`Current::defer`].
-    fn missed(&self, current: &Current, call: &Syscall) -> Result<u64>;
+    /// A call of a balanced job has entered the home's kernel, and may concern another process.
+    fn watch(&self, call: &Syscall) -> Option<Watch>;
+    /// That call was held back, or has had the watched result. Returns its result, or `None` to
+    /// have it made again unwatched. Signals and the `ERESTART*` codes act as they do for
+    /// [`Current::defer`].
+    fn missed(&self, current: &Current, call: &Syscall) -> Option<Result<u64>>;
     /// The call in progress opens a file that it must open at home. Returns its error.
     fn open_at_home(&self) -> Errno;
     /// It exceeds what a proxy socket can do. Returns whether it is to be made again at home.
@@ -351,13 +361,27 @@ unsafe extern "C" fn kapi_syscall_trapped(
 }
 
 /// # Safety
-/// `call` is valid, and the caller is returning from that system call.
+/// Both pointers are valid.
 #[no_mangle]
-unsafe extern "C" fn kapi_syscall_missed(call: *const Syscall) -> i64 {
-    let hook = HOOK.get().filter(|_| !poisoned()).ok_or(Errno::ESRCH);
+unsafe extern "C" fn kapi_syscall_watch(call: *const Syscall, out: *mut Watch) -> bool {
     // SAFETY: by the function's contract.
-    let result = hook.and_then(|hook| hook.missed(&Current(PhantomData), unsafe { &*call }));
-    result.map_or_else(|errno| i64::from(errno.code()), |it| it as i64)
+    let (call, out) = unsafe { (&*call, &mut *out) };
+    let watch = HOOK.get().filter(|_| !poisoned()).and_then(|hook| hook.watch(call));
+    watch.map(|it| *out = it).is_some()
+}
+
+/// # Safety
+/// Both pointers are valid, and the caller is returning from that system call.
+#[no_mangle]
+unsafe extern "C" fn kapi_syscall_missed(call: *const Syscall, out: *mut i64) -> bool {
+    // SAFETY: by the function's contract.
+    let (call, out) = unsafe { (&*call, &mut *out) };
+    let hook = HOOK.get().filter(|_| !poisoned());
+    let Some(result) = hook.and_then(|it| it.missed(&Current(PhantomData), call)) else {
+        return false;
+    };
+    *out = result.map_or_else(|errno| i64::from(errno.code()), |it| it as i64);
+    true
 }
 
 /// # Safety

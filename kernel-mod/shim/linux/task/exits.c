@@ -50,6 +50,12 @@ static struct kpi_exit_watch *find(struct pid *tgid)
 	return NULL;
 }
 
+bool holon_exit_is_watched(struct task_struct *task)
+{
+	guard(spinlock_irqsave)(&lock);
+	return find(task_tgid(task));
+}
+
 static void fill_exit(struct kpi_exit *r, struct task_struct *p)
 {
 	struct signal_struct *sig = p->signal;

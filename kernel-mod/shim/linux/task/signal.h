@@ -12,4 +12,6 @@ spinlock_t *holon_signals_lock(struct task_struct *task);
 /* For the signal_generate probe, which runs under that lock: the thread has a new queue entry. */
 void holon_signal_queued(struct task_struct *thread, int signo);
 
+bool holon_exit_is_watched(struct task_struct *task); /* in exits.c */
+
 #endif

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0
 /*
- * Gives a call of a balanced job a second chance if it has failed with ESRCH at home, because its
- * process, thread or group may be on another node. The guard's probe would slow every call of the
- * job, so kprobes watch only these few.
+ * Shows Rust the calls of a balanced job at home that may concern a process on another node. The
+ * guard's probe would slow every call of the job, so kprobes watch only these few.
  */
+#include <linux/hash.h>
 #include <linux/kprobes.h>
 #include <linux/module.h>
 #include <linux/sched/task_stack.h>
@@ -12,52 +12,144 @@
 #include <linux/workqueue.h>
 
 #include "job_namespaces.h"
+#include "signal.h"
 #include "syscall_guard.h"
 #include "task_work.h"
 
+/* No task has this ID, so a call that is given it fails without an effect. */
+#define MISSED_NOBODY INT_MAX
+#define MISSED_PASS_BITS 10
+
 static struct kprobe missed_probes[] = {
+	{ .symbol_name = "__x64_sys_setpgid" },
 	{ .symbol_name = "__x64_sys_kill" },
+	{ .symbol_name = "__x64_sys_prctl" },
 	{ .symbol_name = "__x64_sys_tgkill" },
 	{ .symbol_name = "__x64_sys_tkill" },
 	{ .symbol_name = "__x64_sys_rt_sigqueueinfo" },
 	{ .symbol_name = "__x64_sys_rt_tgsigqueueinfo" },
 	{ .symbol_name = "__x64_sys_getpgid" },
 	{ .symbol_name = "__x64_sys_getsid" },
+	{ .symbol_name = "__x64_sys_getpriority" },
+	{ .symbol_name = "__x64_sys_setpriority" },
+	{ .symbol_name = "__x64_sys_pidfd_open" },
+	{ .symbol_name = "__x64_sys_prlimit64" },
+	{ .symbol_name = "__x64_sys_ptrace" },
+	{ .symbol_name = "__x64_sys_ioprio_get" },
+	{ .symbol_name = "__x64_sys_ioprio_set" },
+	{ .symbol_name = "__x64_sys_sched_getaffinity" },
+	{ .symbol_name = "__x64_sys_sched_setaffinity" },
+	{ .symbol_name = "__x64_sys_sched_getparam" },
+	{ .symbol_name = "__x64_sys_sched_setparam" },
+	{ .symbol_name = "__x64_sys_sched_getscheduler" },
+	{ .symbol_name = "__x64_sys_sched_setscheduler" },
+	{ .symbol_name = "__x64_sys_sched_getattr" },
+	{ .symbol_name = "__x64_sys_sched_setattr" },
+	{ .symbol_name = "__x64_sys_sched_rr_get_interval" },
+	{ .symbol_name = "__x64_sys_get_robust_list" },
+	{ .symbol_name = "__x64_sys_process_vm_readv" },
+	{ .symbol_name = "__x64_sys_process_vm_writev" },
+	{ .symbol_name = "__x64_sys_migrate_pages" },
+	{ .symbol_name = "__x64_sys_move_pages" },
 };
 /* How many are registered. Only the work item changes it. */
 static unsigned int missed_count;
+/*
+ * The calls that are about to be made again unwatched, as the sum of a task's address and a call's
+ * number. One that loses its slot is merely looked at again.
+ */
+static unsigned long missed_passes[1 << MISSED_PASS_BITS];
+
+struct missed_call {
+	struct callback_head work;
+	unsigned long *held, argument; /* the register that was replaced, and its value */
+	long result;
+};
+
+static unsigned long *missed_pass(void)
+{
+	return &missed_passes[hash_ptr(current, MISSED_PASS_BITS)];
+}
+
+static long missed_result(struct callback_head *work, struct pt_regs *regs)
+{
+	struct kpi_syscall call;
+	s64 result;
+
+	/* Work that is already queued could not interrupt a wait. */
+	if (work->next || task_work_pending(current))
+		return -ERESTARTNOINTR;
+	holon_syscall_read(regs, &call);
+	if (kapi_syscall_missed(&call, &result))
+		return result;
+	WRITE_ONCE(*missed_pass(), (unsigned long)current + call.number);
+	return -ERESTARTNOINTR;
+}
 
 /* As in syscall_defer.c, this precedes signal delivery and a freeze. */
 static void missed_run(struct callback_head *work)
 {
+	struct missed_call *call = container_of(work, struct missed_call, work);
 	struct pt_regs *regs = task_pt_regs(current);
-	struct kpi_syscall call;
 
-	if (regs->orig_ax != -1 && regs->ax == -ESRCH && !(current->flags & PF_EXITING)) {
+	if (call->held)
+		*call->held = call->argument;
+	if (regs->orig_ax != -1 && (call->held || regs->ax == call->result) &&
+	    !(current->flags & PF_EXITING)) {
 		clear_notify_signal();
-		holon_syscall_read(regs, &call);
-		/* Work that is already queued could not interrupt a wait. */
-		regs->ax = work->next || task_work_pending(current) ? -ERESTARTNOINTR :
-								      kapi_syscall_missed(&call);
+		regs->ax = missed_result(work, regs);
 		set_thread_flag(TIF_NOTIFY_SIGNAL);
 	}
-	kfree(work);
+	kfree(call);
 	module_put(THIS_MODULE);
 }
 
-static int missed_on_call(struct kprobe *probe, struct pt_regs *regs)
+static bool missed_holds(u32 hold, pid_t id)
 {
-	struct callback_head *work;
+	struct task_struct *task;
 
-	if (!holon_job_balanced(current) || holon_syscall_is_away() || holon_caller_is_helper() ||
-	    !try_module_get(THIS_MODULE))
+	if (hold == KPI_HOLD_NEVER || hold == KPI_HOLD_ALWAYS)
+		return hold == KPI_HOLD_ALWAYS;
+	guard(rcu)();
+	task = pid_task(find_vpid(id), PIDTYPE_PID);
+	if (!task || same_thread_group(task, current))
+		return false;
+	return __kgid_val(__task_cred(task)->sgid) == KPI_PROXY_SAVED_GID ||
+	       (hold == KPI_HOLD_FOR_STAND_IN && holon_exit_is_watched(task));
+}
+
+/* The probed function has yet to read its arguments from the saved registers. */
+static int missed_on_call(struct kprobe *probe, struct pt_regs *unused)
+{
+	struct pt_regs *regs = task_pt_regs(current);
+	struct kpi_syscall_watch watch;
+	struct kpi_syscall entered;
+	struct missed_call *call;
+	unsigned long *id, pass;
+
+	if (!holon_job_balanced(current))
 		return 0;
-	work = kzalloc(sizeof(*work), GFP_ATOMIC | __GFP_NOWARN);
-	if (work)
-		init_task_work(work, missed_run);
-	if (!work || holon_task_work_add(current, work, TWA_RESUME)) {
-		kfree(work);
+	holon_syscall_read(regs, &entered);
+	pass = (unsigned long)current + entered.number;
+	if (READ_ONCE(*missed_pass()) == pass && cmpxchg(missed_pass(), pass, 0) == pass)
+		return 0;
+	if (!kapi_syscall_watch(&entered, &watch) || holon_syscall_is_away() ||
+	    holon_caller_is_helper() || !try_module_get(THIS_MODULE))
+		return 0;
+	call = kzalloc(sizeof(*call), GFP_ATOMIC | __GFP_NOWARN);
+	if (call)
+		init_task_work(&call->work, missed_run);
+	if (!call || holon_task_work_add(current, &call->work, TWA_RESUME)) {
+		kfree(call);
 		module_put(THIS_MODULE);
+		return 0;
+	}
+	call->result = watch.result;
+	id = watch.argument ? &regs->si : &regs->di;
+	if (missed_holds(watch.hold, *id)) {
+		call->held = id;
+		call->argument = *id;
+		*id = MISSED_NOBODY;
 	}
 	return 0;
 }

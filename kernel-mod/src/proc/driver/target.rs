@@ -12,6 +12,7 @@ use crate::{
     job,
     postcopy::address_space,
     proc::{
+        guard::groups,
         placement::listed,
         restore::incoming::{Incoming, Member, INCOMING},
         runtime::{
@@ -120,6 +121,11 @@ fn register_process(
             state.group = Some(group);
             state.home_ids = is_from_home.then_some(ids);
         });
+        if !is_from_home {
+            // Its orphans cannot ask once it has exited. If this fails, the first call asks.
+            let root = record.clone();
+            let _ = proc.spawn(move || _ = groups::ids_of_root(&root));
+        }
         return Ok(tables[&RECORDS].insert(process, record)?);
     }
     if let Some(surrogate) = tables[&RECORDS].remove(process) {

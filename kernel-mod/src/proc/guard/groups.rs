@@ -4,9 +4,9 @@
 //! does not lead its session into that of the job's init. Programs see the IDs of the surrogate
 //! instead. Any other group or session has the same ID on every node.
 
-use alloc::sync::Arc;
+use alloc::{sync::Arc, vec::Vec};
 
-use kapi::{task::Task, Errno, Result};
+use kapi::{alloc::collected, task::Task, Errno, Result};
 use netproto::{msg::process::Ids, GlobalPid, JobId};
 
 use super::{root_of, root_of_tree, search};
@@ -35,6 +35,29 @@ fn of_orphans(job: JobId, group: u32) -> Option<Ids> {
     tables[&EXITED_GROUPS].ids(job, group).filter(|_| !is_reused)
 }
 
+/// This node's parts of a group of the job, except those that get its signals from a surrogate.
+pub(super) fn unlinked(job: JobId, group: u32) -> Result<Vec<u32>> {
+    let mut parts = {
+        let tables = job::lock()?;
+        let exited = &tables[&EXITED_GROUPS];
+        let is_part = |it: &u32| exited.ids(job, *it).is_some_and(|ids| ids.group == group);
+        collected(exited.of_job(job).filter(is_part).chain([group]).map(Ok))?
+    };
+    netproto::sort::by_key(&mut parts, |it| *it);
+    parts.dedup();
+    parts.retain(|it| link(job, *it).is_none() && id_in_job(job, *it) == Ok(group));
+    Ok(parts)
+}
+
+/// The processes in those parts, with their PIDs.
+#[inline(never)]
+pub(super) fn members(job: JobId, group: u32) -> Result<Vec<(u32, Task)>> {
+    let init = job::lock()?.jobs.get(job).map_err(|_| Errno::ESRCH)?.init.clone();
+    let (parts, all) = (unlinked(job, group)?, init.relatives(search::TASKS_MAX)?.into_iter());
+    let members = all.filter(|it| it.is.pid == it.is.tid && parts.contains(&it.is.group));
+    collected(members.map(|it| Ok((it.is.pid, it.task))))
+}
+
 /// Whether this node's kernel can reach all members of a group.
 pub(super) fn is_local(job: JobId, group: u32) -> bool {
     link(job, group).is_none()
@@ -48,7 +71,7 @@ pub(super) fn root_without_ids() -> Option<Arc<Record>> {
 }
 
 /// What the substitutes of a tree stand for. The first call may wait for the surrogate's node.
-pub(super) fn ids_of_root(root: &Record) -> Result<Ids> {
+pub(crate) fn ids_of_root(root: &Record) -> Result<Ids> {
     let (known, group, origin) = {
         let state = root.state.lock();
         (state.home_ids, state.group.unwrap_or(0), state.slot)

@@ -4,11 +4,15 @@
 //! A signal for a moved root is always raised on its surrogate, which forwards it like any other.
 //! Only one node therefore accepts it, even if a silent one acts on the request later.
 //!
-//! A signal for a group is raised on the members on one node. Surrogates among them pass it down
-//! to their trees, and the node passes it up to the rest of the group that its own tree has left.
+//! Surrogates pass a signal for their group down to their trees. In a balanced job, each node
+//! raises it on its other members. In other jobs only one node does, and passes it up to the rest
+//! of the group that its own tree has left.
+
+use alloc::vec::Vec;
 
 use holon_uapi::proc::{Kill, PROXY_SAVED_GID};
 use kapi::{
+    alloc::collected,
     fs::client,
     task::{current::SigInfo, relatives::Rights, syscall_guard::Current, Task},
     uaccess, Errno, Result,
@@ -18,17 +22,23 @@ use netproto::{
         file::Sender,
         process::{Scope, SignalRequest},
     },
-    GlobalPid, Slot,
+    release, GlobalPid, JobId, Slot,
 };
 use sched_migrate::guard::relatives::Target;
 
-use super::{groups, search};
+use super::{groups, root_of_tree, search};
 use crate::{
     base::ioctl::{read_arg, OpenFile},
-    job,
+    job, net,
     proc::{
+        dump::outgoing::move_of,
+        migrate::homeward::{
+            self,
+            recall::{self, Delay},
+        },
         runtime::rpc,
         surrogate::{
+            departures::has_left,
             record::{Role, RECORDS},
             signals::{self, SIGCONT, SI_TKILL, SI_USER},
         },
@@ -58,6 +68,34 @@ fn missing_if_moving(errno: Errno) -> Errno {
     match errno {
         Errno::EBUSY => Errno::ESRCH,
         other => other,
+    }
+}
+
+/// Whether the signals for a job's groups are raised on all nodes.
+pub(super) fn reaches_all(job: JobId) -> bool {
+    job::lock().is_ok_and(|tables| tables.jobs.get(job).is_ok_and(|it| it.balance))
+        && rpc::lowest_version(None) >= release::RECALLS
+}
+
+/// Whether a member of a group could get a signal on two nodes, or on none.
+fn is_moving(process: GlobalPid, task: &Task) -> bool {
+    let is_leaving = job::lock().is_ok_and(|tables| {
+        let tree = move_of(&tables, process).filter(|it| it.saved_exec.is_none());
+        tree.is_some_and(|it| task.is_in_tree_of(&it.task)) || has_left(&tables, process)
+    });
+    !task.dead() && (is_leaving || search::find(process).err() == Some(Errno::EBUSY))
+}
+
+fn is_proxy(id: GlobalPid) -> bool {
+    let find = || Task::find_thread(&job::lock()?.jobs.get(id.job)?.ns, id.pid.0);
+    find().is_ok_and(|it| it.saved_gid() == PROXY_SAVED_GID)
+}
+
+/// The result of `kill` for a group, from those for two of its parts.
+fn either(one: Result, other: Result) -> Result {
+    match (one, other) {
+        (Ok(()), _) | (_, Err(Errno::ESRCH)) => one,
+        _ => other,
     }
 }
 
@@ -110,6 +148,10 @@ impl Signal {
         client::flush_writes()?;
         let (GlobalPid { job, pid }, home) = (self.to, search::home_of(self.to)?);
         if self.request.scope == Scope::GROUP {
+            if reaches_all(job) {
+                let members = self.for_members()?;
+                return members.spread(&members.other_nodes()?, pid.0);
+            }
             if groups::link(job, pid.0).is_some() {
                 return self.raise();
             }
@@ -133,6 +175,67 @@ impl Signal {
         result
     }
 
+    /// Like [`Self::send`], for a group. `None` if the caller's kernel can reach all members.
+    pub(super) fn send_from_home(&self) -> Option<Result> {
+        if self.to.pid.0 <= 1 {
+            return None;
+        }
+        if !reaches_all(self.to.job) {
+            return Some(self.send());
+        }
+        let found = self.for_members().and_then(|it| Ok((it, it.other_nodes()?)));
+        match found {
+            Ok((_, nodes)) if nodes.is_empty() && !is_proxy(self.to) => None,
+            _ => Some(found.and_then(|(members, nodes)| members.spread(&nodes, self.to.pid.0))),
+        }
+    }
+
+    /// Addresses it to all members of its group. The caller's own tree gets it directly.
+    fn for_members(&self) -> Result<Self> {
+        let (job, here) = (self.to.job, self.to.pid.0);
+        let own = root_of_tree()?.1.filter(|it| it.state.lock().group == Some(here));
+        let within = own.map_or(0, |it| it.process.pid.0);
+        Ok(self.addressed(Scope::MEMBERS, groups::id_in_job(job, here)?, within))
+    }
+
+    /// The other nodes that have members. `EBUSY` after a pause, if some are moving.
+    #[inline(never)]
+    fn other_nodes(&self) -> Result<Vec<Slot>> {
+        let (probe, own) = (Self { number: 0, ..*self }, net::own_slot());
+        let mut is_busy = probe.raise() == Err(Errno::EBUSY);
+        let has_members = |slot: &Slot| {
+            let result = probe.send_to(*slot);
+            is_busy |= matches!(result, Err(Errno::EBUSY | Errno::ENOMEM | Errno::ERESTARTSYS));
+            !matches!(result, Err(Errno::ESRCH | Errno::EIO))
+        };
+        let others = Slot::all().filter(|it| Some(*it) != own && net::is_up(*it));
+        let nodes = collected(others.filter(has_members).map(Ok))?;
+        let key = search::wait_key(0, self.to.pid.0);
+        if is_busy && recall::pause(key, Delay::Moves).is_ok() {
+            return Err(Errno::EBUSY);
+        }
+        homeward::forget(key);
+        Ok(nodes)
+    }
+
+    /// The other nodes come first, because the signal may kill the caller. `here` is the group's ID
+    /// in the caller's tree. No error may make the caller send it again.
+    #[inline(never)]
+    fn spread(&self, others: &[Slot], here: u32) -> Result {
+        let settled = |result| match result {
+            // A silent node still has the request.
+            Ok(()) | Err(Errno::ETIMEDOUT | Errno::EBUSY) => Ok(()),
+            Err(Errno::EPERM | Errno::EINVAL) => result,
+            Err(_) => Err(Errno::ESRCH),
+        };
+        let sent = others.iter().map(|it| settled(self.send_to(*it)));
+        let result = either(sent.fold(Err(Errno::ESRCH), either), settled(self.raise()));
+        match self.request.within.get() {
+            0 => result,
+            _ => either(result, settled(self.raise_on_part(here, None))),
+        }
+    }
+
     fn route(&self, first: Slot) -> Result {
         search::each_node(first, |slot| slot.map_or_else(|| self.raise(), |it| self.send_to(it)))
     }
@@ -152,6 +255,7 @@ impl Signal {
                 let surrogate = surrogate?;
                 self.raise_on_group(within.unwrap_or_else(|| surrogate.group()), Some(&surrogate))
             }
+            (Scope::MEMBERS, _) => self.raise_on_members(within),
             _ => Err(Errno::EPROTO),
         }
     }
@@ -179,22 +283,39 @@ impl Signal {
         if let Some(unsent @ Err(Errno::EBUSY | Errno::ENOMEM)) = above {
             return unsent;
         }
-        let tables = job::lock()?;
-        let ns = &tables.jobs.get(self.to.job).map_err(|_| Errno::ESRCH)?.ns;
-        // A proxy leads a group of its own, whether or not its process does.
-        if Task::find_thread(ns, group).is_ok_and(|it| it.saved_gid() == PROXY_SAVED_GID) {
-            return Err(Errno::ESRCH);
-        }
-        match (ns.signal_members(group, &self.info(), &self.rights(), except), above) {
+        match (self.raise_on_part(group, except), above) {
             (_, Some(Ok(()))) => Ok(()),
             (Err(Errno::ESRCH), Some(Err(errno @ (Errno::EPERM | Errno::EINVAL)))) => Err(errno),
             (here, _) => here,
         }
     }
 
+    #[inline(never)]
+    fn raise_on_members(&self, except: Option<u32>) -> Result {
+        let (job, group) = (self.to.job, self.to.pid.0);
+        let moves = |(pid, task): &(u32, Task)| is_moving(GlobalPid::new(job.0, *pid), task);
+        if self.number == 0 && groups::members(job, group).is_ok_and(|it| it.iter().any(moves)) {
+            return Err(Errno::EBUSY);
+        }
+        let except = except.and_then(|it| search::find(GlobalPid::new(job.0, it)).ok());
+        let parts = groups::unlinked(job, group)?.into_iter();
+        parts.map(|it| self.raise_on_part(it, except.as_ref())).fold(Err(Errno::ESRCH), either)
+    }
+
+    /// Raises it on a group of this node.
+    fn raise_on_part(&self, group: u32, except: Option<&Task>) -> Result {
+        // A proxy leads a group of its own, whether or not its process does.
+        if is_proxy(GlobalPid::new(self.to.job.0, group)) {
+            return Err(Errno::ESRCH);
+        }
+        let tables = job::lock()?;
+        let ns = &tables.jobs.get(self.to.job).map_err(|_| Errno::ESRCH)?.ns;
+        ns.signal_members(group, &self.info(), &self.rights(), except)
+    }
+
     fn info(&self) -> SigInfo {
         let SignalRequest { info: bytes, scope, .. } = self.request;
-        let group = matches!(scope, Scope::GROUP | Scope::REST_OF_GROUP).into();
+        let group = matches!(scope, Scope::GROUP | Scope::REST_OF_GROUP | Scope::MEMBERS).into();
         SigInfo { bytes, signo: self.number, shared: (scope != Scope::THREAD).into(), group }
     }
 

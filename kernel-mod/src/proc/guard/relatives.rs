@@ -18,12 +18,17 @@ use netproto::{msg::file::Op, GlobalPid};
 use sched_migrate::guard::{
     self,
     relatives::{signal_by_pid, Membership, Request, Target},
-    Cause, Forward, Syscall, Verdict,
+    Cause, Syscall, Verdict,
 };
 
-use super::{caller::Guest, calling_program, groups, kill::Signal, root_of_tree, search};
+use super::{
+    caller::Guest,
+    calling_program, groups,
+    kill::{self, Signal},
+    root_of_tree, search,
+};
 use crate::{
-    fs, job,
+    job,
     proc::{
         runtime::rpc,
         surrogate::record::{Record, RECORDS},
@@ -49,30 +54,7 @@ pub(super) fn forward(current: &Current, call: &Syscall, request: Request) -> Ac
     }
 }
 
-/// Repeats on the other nodes a call that has failed with `ESRCH` at home. No task there stands for
-/// a moved thread, and the proxy of a descendant appears only after a while.
-#[inline(never)]
-pub(super) fn missed(current: &Current, call: &Syscall) -> Result<u64> {
-    let (caller, _) = calling_program().ok_or(Errno::ESRCH)?;
-    // Another node could not apply a security module's rules.
-    if !fs::is_exported(caller.job) || !current.rights().is_plain {
-        return Err(Errno::ESRCH);
-    }
-    let result = match guard::check(call, &Guest(current)) {
-        Verdict::Forward(Forward::Relatives(Request::Signal { target, number, info })) => {
-            Signal::of_call(current, caller, target, number, info)
-                .and_then(|it| it.send())
-                .map(|()| 0)
-        }
-        Verdict::Forward(Forward::Relatives(Request::Id(of, pid))) if pid as i32 > 1 => {
-            id_of(of, GlobalPid::new(caller.job.0, pid))
-        }
-        _ => Err(Errno::ESRCH),
-    };
-    result.map(u64::from).map_err(restart_if_transient)
-}
-
-fn id_of(of: Membership, process: GlobalPid) -> Result<u32> {
+pub(super) fn id_of(of: Membership, process: GlobalPid) -> Result<u32> {
     let ids = groups::ids_anywhere(process)?;
     Ok(if of == Membership::Group { ids.group.get() } else { ids.session.get() })
 }
@@ -85,7 +67,7 @@ pub(crate) fn serve_parent(process: GlobalPid) -> Result<u32> {
 }
 
 /// None of these calls can fail because a node is slow or a process is moving.
-fn restart_if_transient(errno: Errno) -> Errno {
+pub(super) fn restart_if_transient(errno: Errno) -> Errno {
     match errno {
         Errno::ETIMEDOUT | Errno::EBUSY | Errno::ENOMEM => Errno::ERESTARTNOINTR,
         other => other,
@@ -178,6 +160,9 @@ impl Call<'_> {
         // A surrogate on this node forwards the signal itself.
         let is_local = match target {
             Target::Process(id) | Target::Thread { id, .. } => search::find(self.other(id)).is_ok(),
+            Target::Group(_) if kill::reaches_all(caller.job) && self.current.rights().is_plain => {
+                false
+            }
             Target::Group(0) => groups::is_local(caller.job, self.current.ids().group),
             Target::Group(group) => groups::is_local(caller.job, group),
         };

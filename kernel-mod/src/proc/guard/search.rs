@@ -1,17 +1,32 @@
 //! Finds the node that has a thread, process or process group of a job. Descendants move without
 //! leaving a surrogate, so no node knows where all of them are.
 
+use ckpt::limits::THREADS_MAX;
 use holon_uapi::proc::PROXY_SAVED_GID;
 use kapi::{task::Task, Errno, Result};
 use netproto::{GlobalPid, Slot};
 
 use crate::{
-    job, net,
+    job::{self, Tables},
+    net,
     proc::{
         restore::incoming::{restores_of, Phase},
         surrogate::record::{is_surrogate, Role, RECORDS},
     },
 };
+
+/// The most threads of a job on one node that are searched.
+pub(super) const TASKS_MAX: usize = 16 * THREADS_MAX;
+
+/// The key under which a system call waits for the process or group `id`. Those of other needs are
+/// file handles and the highest numbers.
+pub(super) fn wait_key(call: u32, id: u32) -> u64 {
+    1 << 63 | u64::from(call) << 32 | u64::from(id)
+}
+
+pub(super) fn is_restoring(tables: &Tables, process: GlobalPid) -> bool {
+    restores_of(tables, process).any(|it| it.phase() != Phase::Release)
+}
 
 /// The thread or surrogate with this ID on this node. `EBUSY` if the task is only a copy that a
 /// move has prepared or left behind.
@@ -28,7 +43,7 @@ pub(super) fn find(id: GlobalPid) -> Result<Task> {
     }
     let mut records =
         tables[&RECORDS].iter().map(|(_, it)| it).filter(|it| it.process.job == id.job);
-    let is_copy = restores_of(&tables, process).any(|it| it.phase() != Phase::Release)
+    let is_copy = is_restoring(&tables, process)
         || records.any(|it| it.role() == Role::Surrogate && task.is_within(&it.task));
     if is_copy {
         return Err(Errno::EBUSY);

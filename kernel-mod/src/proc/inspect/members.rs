@@ -120,7 +120,7 @@ pub(super) fn note_users(tree: &mut ProcessTree) -> Result {
 }
 
 /// Whether a process of the job would adopt the tree's orphans, which it cannot on another node.
-fn has_subreaper_above(root: &Task) -> bool {
+pub(crate) fn has_subreaper_above(root: &Task) -> bool {
     let above = |it: &Task| it.parent().ok().filter(|_| !it.is_orphan());
     let ancestors = core::iter::successors(above(root), above);
     ancestors.take(MEMBERS_MAX).any(|it| it.attributes().subreaper != 0)

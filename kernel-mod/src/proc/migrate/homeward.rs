@@ -6,6 +6,7 @@
 //! job, it is much longer if the latest attempt has failed for a cause that passes by itself.
 
 pub(crate) mod pending;
+pub(crate) mod recall;
 mod start;
 
 use alloc::{sync::Arc, vec::Vec};

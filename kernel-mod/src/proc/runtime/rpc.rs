@@ -5,7 +5,7 @@ use kapi::{task::Task, Errno, Result};
 use netproto::{
     msg::{
         file::{Op, Terminal},
-        process::{Ids, SignalRequest, StatFields},
+        process::{Ids, Recall, SignalRequest, StatFields},
     },
     GlobalPid, Slot,
 };
@@ -62,6 +62,11 @@ pub(crate) fn query_relatives(slot: Slot, process: GlobalPid) -> Result<StatFiel
 /// Changes a surrogate on the node `slot`. The request can be repeated.
 pub(crate) fn change_surrogate(slot: Slot, process: GlobalPid, op: Op, arg: u32) -> Result {
     call_node(slot, op, args(process, arg), &[], WaitPolicy::Timed).map(drop)
+}
+
+/// Has the node `slot` send the trees with a thread or group home.
+pub(crate) fn recall(slot: Slot, id: GlobalPid, recall: &Recall) -> Result {
+    call_node(slot, Op::RECALL, args(id, 0), recall.as_bytes(), WaitPolicy::Timed).map(drop)
 }
 
 /// Sends a signal on the node `slot`, with the results of `kill`.

@@ -205,6 +205,11 @@ impl ExitedGroups {
         self.0.iter().find(|(one, ..)| *one == process).map(|(_, group, _)| *group)
     }
 
+    /// Those of one job.
+    pub(crate) fn of_job(&self, job: JobId) -> impl Iterator<Item = u32> + '_ {
+        self.0.iter().filter(move |(root, ..)| root.job == job).map(|(_, group, _)| *group)
+    }
+
     /// The IDs that the orphans in such a group have in their job.
     pub(crate) fn ids(&self, job: JobId, group: u32) -> Option<Ids> {
         let (root, _, ids) =
