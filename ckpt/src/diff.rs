@@ -85,6 +85,7 @@ pub fn diff(
     let same_process = prepared.subject.process == now.subject.process
         && prepared.subject.epoch == now.subject.epoch
         && prepared.subject.parent_pid == now.subject.parent_pid
+        && old.vfork == new.vfork
         && old.process_state.zombies == new.process_state.zombies
         && prepared.subject.group_pid == now.subject.group_pid
         && prepared.subject.is_group_leaderless == now.subject.is_group_leaderless

@@ -20,6 +20,7 @@ use crate::object::pagemap::{PageRange, Pagemap};
 use crate::object::process_state::ProcessState;
 use crate::object::subject::{ImageKind, Subject};
 use crate::object::task::Task;
+use crate::object::vfork::Vfork;
 use crate::object::vma::{VmaKind, Vmas};
 
 /// The state from which a target prepares a restore. It is sent in PREPARE messages, and read by
@@ -65,6 +66,8 @@ pub struct Memory {
     pub pagemap: Pagemap,
     /// Threads, zombies, shared memory.
     pub process_state: ProcessState,
+    /// Set if its parent waits for it in `vfork`.
+    pub vfork: Option<Vfork>,
     /// What to read from the mapped files before the freeze.
     pub file_pages: FilePages,
 }
@@ -106,6 +109,7 @@ impl Manifest {
                 part.put(&memory.vmas)?;
                 part.put(&memory.pagemap)?;
                 part.put(&memory.process_state)?;
+                memory.vfork.iter().try_for_each(|vfork| part.put(vfork))?;
                 if !memory.file_pages.0.is_empty() {
                     part.put(&memory.file_pages)?;
                 }
@@ -148,6 +152,7 @@ impl Manifest {
                     vmas: part.require()?,
                     pagemap: part.require()?,
                     process_state: part.require()?,
+                    vfork: part.take()?,
                     file_pages: part.take()?.unwrap_or_default(),
                 };
                 memory.check_pagemap().map_err(DecodeError::Bound)?;
@@ -162,6 +167,11 @@ impl Manifest {
 }
 
 impl Memory {
+    /// Whether the process uses the address space of its parent.
+    pub fn is_borrowed(&self) -> bool {
+        self.vfork.is_some_and(|it| it.shares_memory)
+    }
+
     /// The listed pages that lie in private mappings of files, in ascending order.
     pub fn written_file_pages(&self) -> impl Iterator<Item = PageRange> + '_ {
         let page_len = crate::limits::PAGE_LEN;

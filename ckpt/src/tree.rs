@@ -59,8 +59,12 @@ pub fn decode(image: &[u8]) -> Result<Vec<Manifest>, DecodeError> {
 
 fn descends(member: &Manifest, before: &[Manifest]) -> bool {
     let Subject { process, parent_pid, .. } = member.subject;
-    let Some(root) = before.first() else { return [Pid(0), INIT].contains(&parent_pid) };
     let has = |pid| before.iter().any(|earlier| earlier.subject.process.pid == pid);
+    let vforked = member.memory().filter(|it| it.vfork.is_some());
+    if vforked.is_some_and(|it| !has(parent_pid) || it.is_borrowed() && !it.vmas.0.is_empty()) {
+        return false;
+    }
+    let Some(root) = before.first() else { return [Pid(0), INIT].contains(&parent_pid) };
     let both_run = root.memory().is_some() && member.memory().is_some();
     let has_parent = has(parent_pid) || parent_pid == INIT;
     both_run && process.job == root.subject.process.job && has_parent && !has(process.pid)

@@ -5,6 +5,7 @@ mod common;
 use ckpt::error::Field;
 use ckpt::id::{GlobalPid, Pid};
 use ckpt::object::process_state::Zombie;
+use ckpt::object::vfork::Vfork;
 use ckpt::object::vma::{Vma, VmaFlags, VmaKind};
 use ckpt::tree::{self, ProcessIds};
 use ckpt::{diff, Body, DiffLimits, EncodeError, Manifest};
@@ -29,6 +30,30 @@ fn parents_come_before_their_children() {
         assert!(tree::decode(&image(&[member(9, 0), bad])).is_err());
     }
     assert!(tree::decode(&[]).is_err() && tree::parts(&[0; 64]).is_err());
+}
+
+#[test]
+fn the_child_of_a_vfork_needs_its_parent_and_has_no_mappings() {
+    let vforked = |parent, waiter, has_mappings| {
+        let mut it = member(5, parent);
+        let Body::Live(memory) = &mut it.body else { unreachable!() };
+        memory.vfork = Some(Vfork { waiter: Pid(waiter), shares_memory: true });
+        (memory.vmas.0, memory.pagemap) = Default::default();
+        let mapping = Vma { start: 4096, end: 8192, flags: VmaFlags::READ, kind: VmaKind::Anon };
+        memory.vmas.0.extend(Some(mapping).filter(|_| has_mappings));
+        it
+    };
+    let good = vec![member(9, 0), vforked(9, 10, false)];
+    assert_eq!(tree::decode(&image(&good)), Ok(good));
+    assert!(tree::decode(&image(&[vforked(0, 10, false)])).is_err(), "a root");
+    for bad in [vforked(1, 10, false), vforked(9, 10, true)] {
+        assert!(tree::decode(&image(&[member(9, 0), bad])).is_err());
+    }
+    let changed = |waiter| {
+        let limits = DiffLimits { changes_max: 1 };
+        diff(&vforked(9, 10, false), &vforked(9, waiter, false), limits).is_err()
+    };
+    assert_eq!([10, 11].map(changed), [false, true]);
 }
 
 #[test]

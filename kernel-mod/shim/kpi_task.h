@@ -282,6 +282,12 @@ bool kpi_park_in_vdso(void); /* own; also true in a handler that has interrupted
 void kpi_park_log_late(struct task_struct *task);
 u64 kpi_park_outstanding(void); /* requests whose call has not returned yet */
 void kpi_park_quiesce(void); /* no call is on any stack any more */
+
+/* --- the wait of a parent in vfork (task/vfork.c) --- */
+
+bool kpi_vfork_has_waiter(void); /* the caller is such a child, and its waiter is known */
+int kpi_vfork_interrupt(struct task_struct *child); /* its waiter runs task work, and waits on */
+int kpi_vfork_wait(struct task_struct *child); /* own: waits for it before user mode */
 /*
  * Own. On some kernels, threads that kapi_parked() has ended exit only during this call, which then
  * waits killably until `staying` are left. Except for the caller, those must remain parked.
@@ -480,9 +486,9 @@ u32 kpi_bprm_envc(struct linux_binprm *bprm);
 /* Makes the new program non-dumpable. */
 void kpi_bprm_set_nondumpable(struct linux_binprm *bprm);
 /* Point of no return: an empty address space. */
-/* Loads the caller's present program instead, which executes `path` before any of its own code. */
-int kpi_bprm_postpone(struct linux_binprm *bprm, const u8 *path, size_t len);
 int kpi_bprm_begin(struct linux_binprm *bprm, u32 personality);
+/* Directly after that: exchanges the new address space for that of another task. */
+int kpi_bprm_share_mm(struct linux_binprm *bprm, struct task_struct *lender);
 int kpi_bprm_start(struct linux_binprm *bprm, u64 ip, u64 rbx, u64 r12);
 int kpi_exe_set(struct kpi_file *exe); /* own */
 void *kpi_binfmt_current(void);

@@ -13,7 +13,8 @@ use crate::object::vma::{Vma, VmaFlags, VmaKind};
 const USER_END: u64 = (1 << 47) - PAGE_LEN;
 
 pub(super) fn check(rights: &Rights, memory: &Memory) -> Result {
-    let Memory { exe, mm, vmas, process_state, pagemap: _, file_pages: _ } = memory;
+    let Memory { exe, mm, vmas, process_state, vfork, pagemap: _, file_pages: _ } = memory;
+    require(vfork.is_none(), Refusal::Invalid("vfork state"))?;
     // System calls create all of these.
     let ProcessState { threads: _, barriers: _, sandbox: _, filters: _, zombies: _, segments: _ } =
         process_state;

@@ -94,6 +94,8 @@ pub enum Kind {
     Ptracer,
     /// The addresses of a job's former homes.
     FormerAddresses,
+    /// A `vfork` that has not completed.
+    Vfork,
 }
 
 impl Kind {
@@ -112,6 +114,7 @@ impl Kind {
             Self::Vmas => 0x0021,
             Self::Pagemap => 0x0022,
             Self::ProcessState => 0x0023,
+            Self::Vfork => 0x0029,
             Self::Exec => 0x0030,
             Self::Freeze => 0x0101,
             Self::Regs => 0x0110,

@@ -29,4 +29,5 @@ pub mod thread;
 pub mod timer;
 pub mod unix_state;
 pub mod usage;
+pub mod vfork;
 pub mod vma;

@@ -33,6 +33,7 @@ pub fn live(rng: &mut Rng) -> Manifest {
         files: files(rng),
         attributes: attributes(rng),
         body: Body::Live(Memory {
+            vfork: None,
             file_pages: Default::default(),
             exe: Exe { path: path(rng), inode: inode(rng), open: home_file(rng) },
             mm: mm(rng),

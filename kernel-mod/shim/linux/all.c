@@ -167,4 +167,5 @@
 #include "task/thread_exit.c"
 #include "task/timers.c"
 #include "task/usage.c"
+#include "task/vfork.c"
 #include "task/xsave.c"

@@ -43,6 +43,7 @@ use super::{
         homeward::{self, ReturnReason},
         start::{purpose, watch_missed_calls},
     },
+    object::vfork,
     placement::{
         learn,
         listed::{self, count_local, uncount_local, PLACEMENT},
@@ -98,14 +99,12 @@ pub(crate) fn exec(current: &CurrentTask, bprm: &Bprm<'_>) -> Result {
         || bprm.is_confined_at_home()
         || is_guarded && (bprm.is_compat() || bprm.has_capabilities())
         || needs_cpu_of_home(bprm);
-    if needs_home && is_guarded && !syscall_guard::is_vfork_child() {
+    if needs_home && is_guarded && !vfork::keeps_caller_away() {
         let can_go_alone = {
             let tables = proc.tables.lock();
             tables.jobs.current().is_some_and(|(_, process)| may_place(process, &tables))
         };
         guard::hold_exec(can_go_alone)?;
-    } else if needs_home && is_guarded && postpone(bprm, &path).is_ok() {
-        return Ok(());
     }
     let chosen = if needs_home {
         let moves =
@@ -139,17 +138,6 @@ pub(crate) fn exec(current: &CurrentTask, bprm: &Bprm<'_>) -> Result {
             count_fallback(&mut proc.tables.lock(), &chosen);
             Err(stay)
         }
-    }
-}
-
-/// Ends a `vfork`, whose child cannot move, and has the child repeat the exec. That takes its whole
-/// tree home. Placed there alone, the program would keep the rest from returning.
-#[inline(never)]
-fn postpone(bprm: &Bprm<'_>, path: &[u8]) -> Result {
-    match () {
-        () if bprm.is_called_by_name() => bprm.postpone(&bprm.name()?),
-        () if is_openable_path(path) && !bprm.is_emulator() => bprm.postpone(path),
-        () => Err(Errno::ENOENT),
     }
 }
 

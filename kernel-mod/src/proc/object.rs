@@ -18,4 +18,5 @@ pub(crate) mod thread;
 pub(crate) mod timers;
 pub(crate) mod usage;
 pub(crate) mod vdso;
+pub(crate) mod vfork;
 pub(crate) mod xsave;

@@ -10,3 +10,4 @@ mod pages;
 mod restorer;
 mod syscalls;
 mod terminals;
+mod vfork;

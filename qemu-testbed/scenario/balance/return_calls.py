@@ -65,6 +65,25 @@ def set_id_with_lock() -> object:
         return status, os.pread(file.fileno(), 200, 0)
 
 
+def set_id_that_fails() -> object:
+    """The exec fails only at home, where the kernel looks for the program's loader."""
+    try:
+        return os.waitpid(os.posix_spawn("./broken", ["broken"], {}), 0)[1]
+    except OSError as error:
+        return error.errno
+
+
+def before_exec(case: str) -> object:
+    """The cases are those of `programs/vforked.c`."""
+    output = Channel()
+    actions = [(os.POSIX_SPAWN_DUP2, output.ends[1], 1)]
+    child = os.posix_spawn("/usr/lib/holon-testbed/vforked", ["vforked", case], {},
+                           file_actions=actions)
+    status = os.waitpid(child, 0)[1]
+    output.send()
+    return status, os.read(output.ends[0], 200)
+
+
 def with_bare_paths() -> object:
     os.mkdir("directory")
     os.mknod("file")

@@ -11,12 +11,14 @@ from pathlib import Path
 from stage import AS_USER, TIMESCALE, Actor, eventually, process, sh
 
 DIRECTORY = "/var/tmp/returns"
+VFORKS = "threads killed thawed signal nested spawn pidfd files unshared".split()
 GROUPS = {
     "states": ["beside_set_id_child()", "set_id_with_lock()", "with_bare_paths()",
                "in_forbidden_directory()", "with_forbidden_program()", "with_death_signal()",
                "with_signalling_pipe()", "with_timer_on_child()", "with_children_left_in_group()",
                "with_shared_memory_in_children()", "while_home_is_not_ready()",
-               "set_id_without_return()"],
+               "set_id_without_return()", "set_id_that_fails()",
+               *(f"before_exec({it!r})" for it in VFORKS)],
     "objects": ["with_two_signalfds()", "with_passed_signal_watch()",
                 "with_small_mappings(4200, 1)", "with_small_mappings(300, 60_000, '/dev/zero')",
                 "with_inherited_memory_file()", "with_closed_ring(os.close)",
@@ -141,6 +143,7 @@ def compare(actor: Actor, call: str) -> None:
 
 def main() -> None:
     sh(f"rm -rf {DIRECTORY} && {AS_USER} mkdir {DIRECTORY}")
+    sh(f"sed s/ld-linux/no-linux/ /usr/bin/su >{DIRECTORY}/broken; chmod 4755 {DIRECTORY}/broken")
     actor, failures = start(), []
     for call in (it for word in sys.argv[1:] for it in GROUPS.get(word, [word])):
         print(call, file=sys.stderr, flush=True)

@@ -150,6 +150,7 @@ fn clone(flags: u64, exit_signal: u64, caller: &dyn Caller) -> Verdict {
     const VM: u64 = 0x100;
     const FS: u64 = 0x200;
     const FILES: u64 = 0x400;
+    const SIGHAND: u64 = 0x800;
     const PARENT: u64 = 0x8000;
     const THREAD: u64 = 0x1_0000;
     /// The flags up to `CLONE_CHILD_SETTID` other than `CLONE_NEWNS`, and `CLONE_CLEAR_SIGHAND`.
@@ -162,7 +163,7 @@ fn clone(flags: u64, exit_signal: u64, caller: &dyn Caller) -> Verdict {
                 && !caller.is_sandboxed()
                 && !caller.is_pinned_by(DescriptorChange::Fork)
         }
-        VFORK => !caller.is_sandboxed(),
+        VFORK => flags & (FS | FILES | SIGHAND | PARENT) == 0 && !caller.is_sandboxed(),
         _ => flags & (FS | FILES) == FS | FILES,
     };
     if flags & !KNOWN != 0 {

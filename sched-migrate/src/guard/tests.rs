@@ -268,6 +268,7 @@ fn threads_and_children_start_here_but_containers_do_not() {
         (0x3d_0f00, 0, Local),
         (0x120_0000, 17, Local),
         (0x5100, 0, Local),
+        (0x4500, 17, pins),
         (0x1000_0000, 17, Home(Cause::Node)),
         (0x400, 17, pins),
         (0x1_0900, 0, pins),

@@ -162,15 +162,6 @@ impl Bprm<'_> {
         unsafe { raw::kpi_bprm_set_nondumpable(self.0.as_ptr()) }
     }
 
-    /// Has the exec load the caller's present program instead. None of its code runs: the process
-    /// executes `path` at once, with the same arguments and environment, and exits with 126 if that
-    /// fails. After a success, the [`Loader`] must return that.
-    pub fn postpone(&self, path: &[u8]) -> Result {
-        // SAFETY: a live exec, before `begin`; a buffer of that length.
-        Errno::check(unsafe { raw::kpi_bprm_postpone(self.0.as_ptr(), path.as_ptr(), path.len()) })
-            .map(drop)
-    }
-
     /// Arguments and environment.
     pub fn strings(&self, len_max: usize) -> Result<Strings> {
         // The limit is megabytes, which would take longer to clear than the rest of an exec.
@@ -224,6 +215,13 @@ impl Bprm<'_> {
     pub fn begin(&self, personality: u32) -> Result {
         // SAFETY: a live exec.
         Errno::check(unsafe { raw::kpi_bprm_begin(self.0.as_ptr(), personality) }).map(drop)
+    }
+
+    /// Like [`Self::begin`], but the caller then shares the address space of `lender`.
+    pub fn begin_in(&self, personality: u32, lender: &Task) -> Result {
+        self.begin(personality)?;
+        // SAFETY: a live exec whose new address space is still empty; a live task.
+        Errno::check(unsafe { raw::kpi_bprm_share_mm(self.0.as_ptr(), lender.as_raw()) }).map(drop)
     }
 
     /// Makes user mode resume at `ip`, with these values in rbx and r12.

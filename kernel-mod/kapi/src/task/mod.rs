@@ -18,6 +18,7 @@ pub mod syscall_guard;
 pub mod terminal;
 pub mod timers;
 pub mod usage;
+pub mod vfork;
 pub mod xsave;
 
 pub use handle::*;

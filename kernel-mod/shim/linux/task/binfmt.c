@@ -20,10 +20,6 @@
 #include "affinity.h"
 #include "cpu.h"
 #include "job_namespaces.h"
-#include "task_work.h"
-
-/* Loaded in place of a program whose exec is postponed. */
-#define BINFMT_STAND_IN "/proc/self/exe"
 
 static atomic_t placement = ATOMIC_INIT(0);
 /* The restore helper's inode. The reference keeps its address from being reused. */
@@ -53,9 +49,6 @@ static int load(struct linux_binprm *bprm)
 		return holon_futex_agent_load(bprm);
 	if (!memcmp(bprm->buf, "HOLONIMG", 8))
 		return kapi_image_load(bprm, get_unaligned_le64(bprm->buf + 8));
-	if (bprm->interp != bprm->filename && !strcmp(bprm->interp, BINFMT_STAND_IN) &&
-	    current->vfork_done)
-		return -ENOEXEC;
 	/* A script can have a profile too. No other format may load such a program here. */
 	if (kpi_bprm_is_confined_at_home(bprm)) {
 		rc = kapi_exec(bprm);
@@ -246,81 +239,6 @@ int kpi_bprm_start(struct linux_binprm *bprm, u64 ip, u64 rbx, u64 r12)
 	start_thread(regs, ip, 0);
 	regs->bx = rbx;
 	regs->r12 = r12;
-	return 0;
-}
-
-/* Executes the path that follows it, with the arguments and the environment of a new stack. */
-extern const u8 holon_again_start[], holon_again_end[];
-asm(".pushsection .rodata\n"
-    "holon_again_start:\n"
-    "	lea	1f(%rip), %rdi\n"
-    "	mov	(%rsp), %rax\n"
-    "	lea	8(%rsp), %rsi\n"
-    "	lea	16(%rsp, %rax, 8), %rdx\n"
-    "	mov	$59, %eax\n" /* execve */
-    "	syscall\n"
-    "	mov	$126, %edi\n"
-    "	mov	$231, %eax\n" /* exit_group */
-    "	syscall\n"
-    "1:\n"
-    "holon_again_end:\n"
-    ".popsection\n");
-
-struct postponed_exec {
-	struct callback_head work;
-	const struct mm_struct *before; /* only compared; a failed exec keeps it */
-	size_t len;
-	u8 path[];
-};
-
-static int postponed_enter(const struct postponed_exec *exec)
-{
-	const size_t code_len = holon_again_end - holon_again_start;
-	const unsigned long code = vm_mmap(NULL, 0, code_len + exec->len + 1, PROT_READ | PROT_EXEC,
-					   MAP_PRIVATE | MAP_ANONYMOUS, 0);
-
-	if (IS_ERR_VALUE(code))
-		return code;
-	task_pt_regs(current)->ip = code;
-	return kpi_poke(code, holon_again_start, code_len) ?:
-		       kpi_poke(code + code_len, exec->path, exec->len);
-}
-
-/* This precedes a freeze, because park_run() lets all other work go first. */
-static void postponed_run(struct callback_head *work)
-{
-	struct postponed_exec *exec = container_of(work, struct postponed_exec, work);
-
-	if (!kpi_current_exiting() && current->mm != exec->before && postponed_enter(exec))
-		send_sig(SIGKILL, current, 1);
-	kfree(exec);
-	module_put(THIS_MODULE);
-}
-
-/* The kernel goes on with the stand-in as it does with the interpreter of a script. */
-int kpi_bprm_postpone(struct linux_binprm *bprm, const u8 *path, size_t len)
-{
-	struct postponed_exec *exec __free(kfree) = kmalloc(sizeof(*exec) + len, GFP_KERNEL);
-	struct file *file = exec ? open_exec(BINFMT_STAND_IN) : ERR_PTR(-ENOMEM);
-	int rc;
-
-	if (IS_ERR(file))
-		return PTR_ERR(file);
-	init_task_work(&exec->work, postponed_run);
-	exec->before = current->mm;
-	exec->len = len;
-	memcpy(exec->path, path, len);
-	rc = bprm_change_interp(BINFMT_STAND_IN, bprm) ?:
-		     holon_task_work_add(current, &exec->work, TWA_RESUME);
-	if (rc) {
-		exe_file_allow_write_access(file);
-		fput(file);
-		return rc;
-	}
-	/* The kernel holds a reference to the module while its binary format runs. */
-	__module_get(THIS_MODULE);
-	retain_and_null_ptr(exec);
-	bprm->interpreter = file;
 	return 0;
 }
 

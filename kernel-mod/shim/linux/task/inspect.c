@@ -61,7 +61,8 @@ static void shared_note_mm(struct task_struct *task, struct task_struct *other, 
 	const bool is_child = same_thread_group(rcu_dereference(other->real_parent), task);
 
 	/* A vfork child wakes its parent shortly before it gets an address space of its own. */
-	if (is_child && (READ_ONCE(other->vfork_done) || other->in_execve || kpi_task_dead(other)))
+	if (READ_ONCE(other->vfork_done) ||
+	    (is_child && (other->in_execve || kpi_task_dead(other))))
 		out->vforking = 1;
 	else if (READ_ONCE(other->mm) == mm)
 		out->mm = 1;

@@ -10,6 +10,7 @@
 
 #include "job_namespaces.h"
 #include "kpi.h"
+#include "vfork.h"
 
 /* More than a tree may have members. */
 #define GENERATIONS_MAX 1100
@@ -182,6 +183,7 @@ static struct kpi_relative relative_of(struct task_struct *thread, struct pid_na
 		.group = task_pgrp_nr_ns(thread, ns),
 		.session = task_session_nr_ns(thread, ns),
 		.life = life_of(thread),
+		.vfork_waiter = holon_vfork_waiter(thread, ns),
 		.status = sig->flags & SIGNAL_GROUP_EXIT ? sig->group_exit_code : thread->exit_code,
 		.odd_exit_signal = thread->group_leader->exit_signal != SIGCHLD,
 		.odd_death_signal = thread->pdeath_signal && !thread_group_leader(parent),

@@ -42,7 +42,7 @@ pub(crate) fn restore(proc: &'static Runtime, attempt: AttemptId, into: Arrival)
 
 #[inline(never)]
 fn begin_restore(incoming: &Incoming, into: Arrival) -> Result {
-    for member in incoming.members.iter().filter(|_| !incoming.is_exec()) {
+    for member in incoming.members.iter().filter(|it| !incoming.is_exec() && !it.is_borrower()) {
         let target = address_space::create_target(incoming.source, member.manifest.subject.space)?;
         *member.space.lock() = Some(target);
     }

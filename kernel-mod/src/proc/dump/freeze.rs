@@ -4,7 +4,7 @@
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::time::Duration;
 
-use ckpt::{limits::THREADS_MAX, object::thread::Thread};
+use ckpt::object::thread::Thread;
 use kapi::{
     alloc::{collected, shared},
     clock, lock_class,
@@ -13,6 +13,7 @@ use kapi::{
         current::{CurrentTask, SigInfo},
         park::{self, AfterPark, Parked},
         relatives::{self, Relative},
+        vfork::interrupt_waiter,
         Task,
     },
     thread::fatal_signal_pending,
@@ -29,7 +30,7 @@ use crate::{
             fd::sigio,
             group_stop,
             locks::{self, Detached},
-            thread,
+            thread, vfork,
         },
         runtime::{self, Input},
         surrogate::{self, record::Record, signals},
@@ -127,9 +128,14 @@ impl Freezer {
     /// Freezes all threads of the tree, or fails with `ETIMEDOUT` after [`Timing::stop_time`]. Runs
     /// on a worker.
     ///
-    /// The scans converge because a parked thread creates no new ones. The child of a `vfork` keeps
-    /// running until its parent can park.
-    pub(crate) fn freeze_all(self: &Arc<Self>, root: &Task, timing: Timing) -> Result {
+    /// The scans converge because a parked thread creates no new ones. Without `takes_vforks`, the
+    /// child of a `vfork` keeps running until its parent can park.
+    pub(crate) fn freeze_all(
+        self: &Arc<Self>,
+        root: &Task,
+        takes_vforks: bool,
+        timing: Timing,
+    ) -> Result {
         let began_ns = clock::now_ns();
         let mut end_ns = began_ns.saturating_add(timing.stop.as_ns());
         while clock::now_ns() < end_ns && !self.is_over() {
@@ -139,9 +145,12 @@ impl Freezer {
                 (state.requested == 0, state.parked, state.scans)
             };
             let (mut has_requested, mut is_changing) = (false, false);
-            let all = root.relatives(THREADS_MAX)?;
+            let all = vfork::threads_of(root, takes_vforks)?;
             self.update_table(&all)?;
             for relative in all {
+                if relative.is.vfork_waiter != 0 {
+                    interrupt_waiter(&relative.task)?;
+                }
                 match relative.is.life {
                     _ if self.is_over() => return Err(Errno::ETIMEDOUT),
                     relatives::RUNS => has_requested |= self.request_park(relative, scan)?,

@@ -50,7 +50,7 @@ use crate::{
         object::{
             address, copied_locks,
             fd::{dump, handle, node_socket, sigio, socket, terminal},
-            group_stop, memory_policy, stores, timers, usage,
+            group_stop, memory_policy, stores, timers, usage, vfork,
         },
         surrogate::signals::SIGSTOP,
         types::{
@@ -119,7 +119,8 @@ fn freeze_and_snapshot(
     outgoing: &Outgoing,
     freezer: &Arc<Freezer>,
 ) -> core::result::Result<Box<ProcessTree>, Failure> {
-    freezer.freeze_all(outgoing.scope(), timing()).map_err(|errno| match errno {
+    let takes_vforks = outgoing.is_homeward() && vfork::can_return(outgoing.process.job);
+    freezer.freeze_all(outgoing.scope(), takes_vforks, timing()).map_err(|errno| match errno {
         Errno::ETIMEDOUT => Failure::NotStopped,
         other => dump_failure(other),
     })?;
@@ -343,7 +344,7 @@ fn current_manifest(
         terminal,
         ..before.subject
     };
-    if outgoing.is_checkpoint {
+    if outgoing.is_checkpoint || member.is_borrower() {
         return manifest::live(members, member, subject, Default::default(), Files::default());
     }
     // The pages that the manifest lists need not be examined again.

@@ -209,7 +209,7 @@ fn prepare_live(outgoing: &Outgoing, plan: &Plan, members: &ProcessTree) -> Dump
     let mut out = Dump::new(plan.attempt, all.len())?;
     for (index, member) in (0..).zip(all) {
         let (process, snapshot) = (member.process, &member.snapshot);
-        let (space, pagemap) = match outgoing.is_checkpoint {
+        let (space, pagemap) = match outgoing.is_checkpoint || member.is_borrower() {
             true => (SpaceId(0), Pagemap::new()),
             false => offer_memory(outgoing, plan.target, member, &mut out)?,
         };

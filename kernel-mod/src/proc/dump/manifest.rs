@@ -69,6 +69,7 @@ pub(crate) fn live(
         vmas: vmas(snapshot, tree)?,
         pagemap,
         process_state: process_state(member, &tree.sharing)?,
+        vfork: member.vfork,
         file_pages: Default::default(),
     };
     memory.clip()?;

@@ -10,7 +10,7 @@ use kapi::{
     alloc::{collected, zeroed_vec},
     fd::file_ref::FileRef,
     task::{
-        syscall_guard::{self, Action, Current},
+        syscall_guard::{Action, Current},
         Task,
     },
     Errno, Result,
@@ -24,7 +24,10 @@ use sched_migrate::guard::{
 use super::{calling_program, root_of_tree};
 use crate::{
     job::events::{self, ProcessEvent},
-    proc::migrate::homeward::{self, ReturnReason},
+    proc::{
+        migrate::homeward::{self, ReturnReason},
+        object::vfork,
+    },
 };
 
 /// What happens to a call whose process cannot return.
@@ -47,8 +50,7 @@ pub(super) fn hold(
         let object = describe(current, call, path).unwrap_or_default();
         HomeCall { process, home, number: call.number, cause, otherwise, object }
     };
-    // The child of a `vfork` cannot move before its exec, so waiting would only delay the failure.
-    if !syscall_guard::is_vfork_child() && homeward::request_return(need()) {
+    if !vfork::keeps_caller_away() && homeward::request_return(need()) {
         return Action::Restart;
     }
     if otherwise == Otherwise::Runs {

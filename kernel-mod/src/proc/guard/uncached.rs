@@ -32,7 +32,10 @@ use super::{calling_program, futex, root_of_tree};
 use crate::{
     fs,
     job::events::{self, ProcessEvent},
-    proc::migrate::homeward::{self, ReturnReason},
+    proc::{
+        migrate::homeward::{self, ReturnReason},
+        object::vfork,
+    },
 };
 
 pub(super) const ACCESSIBLE: u64 = vm_flags::READ | vm_flags::WRITE | vm_flags::EXEC;
@@ -188,7 +191,7 @@ pub(super) enum Need {
 
 /// Has the caller's tree migrate home before the caller runs again. False if it cannot.
 pub(super) fn return_home(need: Need) -> bool {
-    !syscall_guard::is_vfork_child()
+    !vfork::keeps_caller_away()
         && calling_program()
             .is_some_and(|(_, home)| homeward::request_return(Return { home, need }))
 }

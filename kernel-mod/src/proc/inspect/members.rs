@@ -3,7 +3,7 @@
 use alloc::{boxed::Box, vec::Vec};
 
 use ckpt::{
-    limits::{MEMBERS_MAX, THREADS_MAX},
+    limits::MEMBERS_MAX,
     tree::{ProcessIds, INIT},
 };
 use kapi::{
@@ -21,7 +21,7 @@ use super::snapshot;
 use crate::{
     job,
     proc::{
-        object::{fd, usage},
+        object::{fd, usage, vfork},
         runtime::rpc::lowest_version,
         surrogate::record::RECORDS,
         types::{
@@ -72,6 +72,7 @@ pub(crate) fn snapshot(
         former_group,
         is_automatic,
         must_return,
+        takes_vforks: cause == Cause::Homeward && vfork::can_return(root.job),
         returns_home: target == Some(home),
         is_relocation,
         is_in_group: matches!(cause, Cause::Relocation { is_in_group: true, .. }),
@@ -141,7 +142,7 @@ fn add_all(
     init: &Task,
     is_away: IsAway,
 ) -> Result {
-    let relatives = scope.relatives(THREADS_MAX)?;
+    let relatives = vfork::threads_of(scope, tree.takes_vforks)?;
     let listed = || relatives.chunk_by(|one, next| one.is.pid == next.is.pid);
     // The other trees of a job may be older than the root.
     let first = listed().find(|it| it[0].is.pid == root.pid.0).ok_or(Errno::ESRCH)?;
@@ -253,7 +254,9 @@ fn add(
         let fact = child_blocker(threads, has_group || is_whole_job, keeps_thread);
         tree.structural_blocker = fact.map(culpable).or(tree.structural_blocker);
     }
-    let snapshot = snapshot::of_process(task, init, shared)?;
+    let mut snapshot = snapshot::of_process(task, init, shared)?;
+    let waiting = tree.all.iter().find(|it| is.vfork_waiter != 0 && it.process.pid == parent);
+    let vfork = waiting.map(|it| vfork::dump(is.vfork_waiter, &mut snapshot, &it.snapshot));
     // In the middle of an exec, the address space is incomplete.
     tree.is_partial |= snapshot.outline.facts.executing != 0 || snapshot.mm_info.end_code == 0;
     // On its return it would inherit the flag from the root's surrogate.
@@ -271,6 +274,7 @@ fn add(
         is_group_leaderless,
         has_foreign_group: job::is_foreign_group(root.job, snapshot.outline.facts.gid)?,
         snapshot,
+        vfork,
     });
     Ok(())
 }

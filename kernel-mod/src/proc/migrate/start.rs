@@ -31,7 +31,7 @@ use crate::{
             outgoing::{inspect_tree, is_moving, move_of, Outgoing, OutgoingKind, OUTGOING},
         },
         inspect::{blockers, facts, paths},
-        object::stores::WritableFiles,
+        object::{stores::WritableFiles, vfork},
         runtime::{residents::SPACES, watches::watch, with_mover, Input, Runtime},
         surrogate::{
             departures::has_left,
@@ -192,7 +192,8 @@ fn check_tree(
         found
     };
     // This takes a while but holds no file, so it need not keep migrations from starting.
-    let mut is_stuck = task.is_stuck(facts::STUCK_US);
+    let is_in_vfork = cause == Cause::Homeward && vfork::waits_for_child(process.job, &task);
+    let mut is_stuck = !is_in_vfork && task.is_stuck(facts::STUCK_US);
     let _inspection = Inspection::begin(proc, process).map_err(|failure| match failure {
         Failure::BeingMoved => Blocked::from(facts::being_moved()),
         other => other.into(),

@@ -26,7 +26,7 @@ use netproto::{AttemptId, Epoch, GlobalPid, Slot};
 use sched_migrate::{effect::Arrival, failure::POOL_FULL_VERSION, table::Table, Failure};
 
 pub(crate) use self::member::Member;
-use super::checkpoint::Checkpoint;
+use super::{checkpoint::Checkpoint, vfork};
 use crate::{
     job::{self, list::Relocation, Tables},
     net,
@@ -382,6 +382,9 @@ impl Incoming {
         }
         // The driver learns of the exit from its watch.
         let Some(record) = self.surrogate_of(member) else { return current.exit(0) };
+        if self.phase() == Phase::Discard {
+            vfork::outlive_borrowers(self);
+        }
         // With `SO_LINGER`, closing a connection behind the closed gate would block.
         self.purge_address();
         // The surrogate can leave only a sandbox that is known.

@@ -28,6 +28,7 @@ use super::{
     incoming::{Incoming, Member, Phase},
     pages,
     restorer::Control,
+    vfork,
 };
 use crate::{
     job,
@@ -52,6 +53,11 @@ pub(crate) fn image(
     incoming: &Arc<Incoming>,
     member: &Arc<Member>,
 ) -> Result {
+    if member.is_borrower() {
+        vfork::borrow(bprm, incoming, member)?;
+        set_name(current, member);
+        return enter_restorer(current, bprm, incoming, member);
+    }
     let memory = member.memory()?;
     // Do the steps that can fail before the point of no return.
     if incoming.pages() > memcg_max_pages() {
@@ -139,11 +145,15 @@ fn build_address_space(
     layout::map_all(current, memory, files)?;
     current.set_mm_info(info);
     current.set_exe(exe)?;
+    set_name(current, member);
+    Ok(())
+}
+
+fn set_name(current: &CurrentTask, member: &Member) {
     let mut comm = [0; 16];
     let name = &member.manifest.task.comm;
     comm[..name.len()].copy_from_slice(name);
     current.set_comm(&comm);
-    Ok(())
 }
 
 /// Turns the helper back into the surrogate after an error past the exec's point of no return. The

@@ -34,6 +34,7 @@ use super::{
     load,
     syscalls::{self, FreezeInput},
     terminals,
+    vfork::{self, Stage},
 };
 use crate::job::{self, list::Relocation};
 use crate::proc::{
@@ -143,6 +144,7 @@ impl ParkedThread {
         current.commit_creds(creds::prepare(current, &member.manifest.creds)?);
         creds::set_thread(current, &member.manifest, thread);
         self.confine(current, thread)?;
+        vfork::resume_wait(current, incoming, member)?;
         usage::set_thread(current, thread);
         thread::pending(&thread.pending, false).try_for_each(|signal| task.signal(&signal))?;
         thread::restore(current, task, thread);
@@ -159,6 +161,7 @@ impl ParkedThread {
     fn prepared(&self, current: &CurrentTask) -> Result<AfterPark> {
         let Self { incoming, member, task, .. } = self;
         member.adopt_sandbox(current);
+        vfork::reach(member, Stage::Prepared);
         incoming.ready();
         incoming.wait_for(member, Phase::Apply)?;
         let part = &*member.freeze_image()?;
@@ -171,7 +174,12 @@ impl ParkedThread {
             .inspect_err(|errno| incoming.report(Err(restore_failure(Step::Files, *errno))))?;
         // A mapping that is newer than the manifest may overlap the restorer.
         member.lists.lock().unmap(current)?;
-        load::apply(current, incoming, member, part)?;
+        vfork::reach_with_borrowers(incoming, member, Stage::Cleared)?;
+        vfork::follow_lender(incoming, member, Stage::Applied)?;
+        if !member.is_borrower() {
+            load::apply(current, incoming, member, part)?;
+        }
+        vfork::reach(member, Stage::Applied);
         self.report(xsave::adapt(current, &member.manifest, part))?;
         let late = &self.late_threads(current, part)?;
         let all = incoming.members.iter().map(|it| &it.manifest);
@@ -184,6 +192,7 @@ impl ParkedThread {
         let input =
             FreezeInput { part, late, group, now, cpu, own_user, omits_pollers, may_unbind };
         member.lists.lock().end(current, &input)?;
+        vfork::reach_with_borrowers(incoming, member, Stage::Mapped)?;
         if !part.files.descriptions.iter().any(FileKind::is_created) {
             return self.created(current);
         }
@@ -252,6 +261,7 @@ impl ParkedThread {
         let (manifest, part) = (&member.manifest, member.freeze_image()?);
         let (_, thread) = part.threads.find(Pid(current.id())).ok_or(Errno::EINVAL)?;
         self.clean_up(current, &part)?;
+        vfork::resume_wait(current, incoming, member)?;
         self.catch_up_with_group()?;
         fd::terminal::restore_foreground(task, &manifest.subject)?;
         // Build the credentials before the commit, while a failure only aborts the move.
@@ -302,6 +312,7 @@ impl ParkedThread {
             let seen = surrogate.map_or(stop, |record| record.state.lock().hidden_stop);
             group_stop::restore(current, stop.after(seen));
         }
+        vfork::let_lender_run(incoming, member);
         current.set_dumpable(manifest.creds.dumpable.into());
         current.set_mask(thread.blocked);
         member.progress.lock().runs = true;
@@ -341,7 +352,9 @@ impl ParkedThread {
         files::close_hidden(current, &self.incoming, &part.unix_state.hidden)?;
         part.regions.fully_locked.iter().for_each(|span| current.lock_fully(span.start, span.end));
         timers::finish(current, &part.timers)?;
-        load::show_arguments(current, self.member.memory()?, part)?;
+        if !self.member.is_borrower() {
+            load::show_arguments(current, self.member.memory()?, part)?;
+        }
         current.set_actions(part.signals.actions.iter().map(
             |&Action { handler, flags, restorer, mask }| current::Action {
                 handler,

@@ -2,7 +2,7 @@
 
 use alloc::{sync::Arc, vec::Vec};
 
-use ckpt::object::process_state::Zombie;
+use ckpt::object::{process_state::Zombie, vfork::Vfork};
 use kapi::{
     fd::file_ref::FileRef,
     fs::client,
@@ -28,6 +28,7 @@ pub(crate) struct Member {
     pub(crate) threads: Vec<(Pid, Task)>,
     pub(crate) zombies: Vec<Zombie>,
     pub(crate) snapshot: ProcessSnapshot,
+    pub(crate) vfork: Option<Vfork>,
     /// Its process group lies within the tree, and the leader has exited.
     pub(crate) is_group_leaderless: bool,
     /// Its GID is none of the groups of the job's user.
@@ -62,6 +63,8 @@ pub(crate) struct ProcessTree {
     pub(crate) is_automatic: bool,
     /// A process of a balanced job needs the move, and would otherwise get an error.
     pub(crate) must_return: bool,
+    /// The child of a `vfork` moves with its parent, and need not reach its exec first.
+    pub(crate) takes_vforks: bool,
     /// The target is the home, which can take back what no other node can: a removed working
     /// directory, and locks on forwarded files and directories.
     pub(crate) returns_home: bool,
@@ -96,6 +99,11 @@ pub(crate) struct ProcessTree {
 }
 
 impl Member {
+    /// Whether it uses the address space of its parent. Its snapshot then has no mappings.
+    pub(crate) fn is_borrower(&self) -> bool {
+        self.vfork.is_some_and(|it| it.shares_memory)
+    }
+
     /// For [`Obstacles::culprit`].
     pub(crate) fn culprit(&self) -> i32 {
         if self.parent == Pid(0) {

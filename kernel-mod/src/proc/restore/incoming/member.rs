@@ -16,7 +16,7 @@ use crate::{
     postcopy::address_space,
     proc::{
         object::{fd::node_socket, locks::Detached},
-        restore::syscalls::Lists,
+        restore::{syscalls::Lists, vfork::Stage},
     },
 };
 
@@ -34,6 +34,7 @@ pub(crate) struct Progress {
     /// Set once the system call lists of the freeze image are ready: the number of threads, other
     /// than the main one, that have yet to run theirs.
     pub(crate) unloaded: Option<usize>,
+    pub(crate) stage: Stage,
     pub(crate) runs: bool,
 }
 
@@ -98,6 +99,11 @@ impl Member {
 
     pub(crate) fn memory(&self) -> Result<&Memory> {
         self.manifest.memory().ok_or(Errno::EINVAL)
+    }
+
+    /// Whether it shares the address space of its parent.
+    pub(crate) fn is_borrower(&self) -> bool {
+        self.memory().is_ok_and(Memory::is_borrowed)
     }
 
     pub(crate) fn freeze_image(&self) -> Result<Arc<FreezeImage>> {

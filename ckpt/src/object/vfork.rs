@@ -1,0 +1,34 @@
+//! A `vfork` that has not completed. Only a tree that returns home can have one.
+
+use super::creds::flag;
+use crate::error::{DecodeError, EncodeError};
+use crate::id::Pid;
+use crate::image::{Kind, Reader, Record, Writer};
+
+/// The process is the child of a `vfork`, and has not executed a program yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Vfork {
+    /// The thread of its parent that waits for its exec or exit.
+    pub waiter: Pid,
+    /// It uses its parent's address space, so its own images have no mappings and no pages.
+    pub shares_memory: bool,
+}
+
+impl Vfork {
+    /// The first cluster version that can read it.
+    pub const CLUSTER_VERSION: u32 = 11;
+}
+
+impl Record for Vfork {
+    const KIND: Kind = Kind::Vfork;
+    const VERSION: u16 = 1;
+
+    fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
+        out.u32(self.waiter.0)?;
+        out.u8(u8::from(self.shares_memory))
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { waiter: Pid(reader.u32()?), shares_memory: flag(reader)? })
+    }
+}

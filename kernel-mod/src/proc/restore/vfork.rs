@@ -1,0 +1,107 @@
+//! Restores a `vfork` that has not completed.
+//!
+//! A child that shares its parent's memory is a *borrower*, and the parent its *lender*. The child
+//! has a restore helper like any other, which joins the lender's address space when it executes its
+//! image. Both restorers are mapped wherever there is room, so the borrower's must not be mapped or
+//! unmapped while the lender changes the layout. [`Stage`] orders these steps.
+
+use core::time::Duration;
+
+use kapi::{
+    task::{binfmt::Bprm, current::CurrentTask, vfork},
+    wait::Mode,
+    Errno, Result,
+};
+use netproto::{GlobalPid, Pid};
+
+use super::incoming::{Incoming, Member};
+
+/// The kernel has no event for the death of a task.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How far a process has come with its address space.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Stage {
+    #[default]
+    Empty,
+    /// It has everything in the manifest, including the vDSO.
+    Prepared,
+    /// The restorers of the process and its borrowers are unmapped.
+    Cleared,
+    /// It has the changes of the freeze image.
+    Applied,
+    /// These restorers are mapped again.
+    Mapped,
+}
+
+fn lender<'a>(incoming: &'a Incoming, member: &Member) -> Option<&'a Member> {
+    let subject = member.is_borrower().then_some(&member.manifest.subject)?;
+    incoming.member(GlobalPid { pid: subject.parent_pid, ..subject.process }).map(|it| &**it)
+}
+
+fn children<'a>(incoming: &'a Incoming, member: &Member) -> impl Iterator<Item = &'a Member> {
+    let pid = member.process().pid;
+    incoming.members.iter().map(|it| &**it).filter(move |it| it.manifest.subject.parent_pid == pid)
+}
+
+fn wait(incoming: &Incoming, other: &Member, stage: Stage) -> Result {
+    incoming.wait(&other.wake, || other.progress.lock().stage >= stage)
+}
+
+/// Announces that a process has reached a stage.
+pub(super) fn reach(member: &Member, stage: Stage) {
+    member.progress.lock().stage = stage;
+    member.wake.wake_all();
+}
+
+/// Like [`reach`], once its borrowers have.
+pub(super) fn reach_with_borrowers(incoming: &Incoming, member: &Member, stage: Stage) -> Result {
+    let mut borrowers = children(incoming, member).filter(|it| it.is_borrower());
+    borrowers.try_for_each(|it| wait(incoming, it, stage)).map(|()| reach(member, stage))
+}
+
+/// Waits until the lender, if there is one, has reached a stage.
+pub(super) fn follow_lender(incoming: &Incoming, member: &Member, stage: Stage) -> Result {
+    lender(incoming, member).map_or(Ok(()), |it| wait(incoming, it, stage))
+}
+
+/// Takes the exec of a borrower past its point of no return, and into the lender's address space.
+#[inline(never)]
+pub(super) fn borrow(bprm: &Bprm<'_>, incoming: &Incoming, member: &Member) -> Result {
+    let lender = lender(incoming, member).ok_or(Errno::EINVAL)?;
+    wait(incoming, lender, Stage::Prepared)?;
+    bprm.set_nondumpable();
+    bprm.begin_in(member.manifest.task.personality, &lender.task()?)
+}
+
+/// Has the calling thread wait for its child before it runs, if it was in a `vfork`.
+#[inline(never)]
+pub(super) fn resume_wait(current: &CurrentTask, incoming: &Incoming, member: &Member) -> Result {
+    let is_awaited = |child: &&Member| {
+        child.memory().is_ok_and(|it| it.vfork.is_some_and(|it| it.waiter == Pid(current.id())))
+    };
+    let child = children(incoming, member).find(is_awaited);
+    child.map_or(Ok(()), |child| vfork::wait_for(current, &child.task()?))
+}
+
+/// Waits until `condition` holds, or the helper of `other` is gone, or the caller is killed.
+fn outlast(other: &Member, condition: impl Fn() -> bool) {
+    while !condition() && other.task().is_ok_and(|it| !it.dead()) {
+        if other.threads.wait(Mode::Killable, Some(POLL_INTERVAL), &condition).is_err() {
+            break;
+        }
+    }
+}
+
+/// Lets the lender resume first. It could otherwise make the address space dumpable again after
+/// the borrower has changed its user.
+pub(super) fn let_lender_run(incoming: &Incoming, member: &Member) {
+    if let Some(lender) = lender(incoming, member) {
+        outlast(lender, || lender.progress.lock().runs);
+    }
+}
+
+/// Waits for the borrowers of a discarded tree, which could unmap the code of its surrogate.
+pub(super) fn outlive_borrowers(incoming: &Incoming) {
+    incoming.members.iter().filter(|it| it.is_borrower()).for_each(|it| outlast(it, || false));
+}
