@@ -10,4 +10,3 @@ mod pages;
 mod restorer;
 mod syscalls;
 mod terminals;
-mod vfork;

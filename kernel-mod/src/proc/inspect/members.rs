@@ -214,7 +214,7 @@ fn add(
     is_away: IsAway,
 ) -> Result {
     let first @ Relative { task, is } = &threads[0];
-    let process = GlobalPid::new(root.job.0, is.pid);
+    let (process, is_whole_job) = (GlobalPid::new(root.job.0, is.pid), tree.is_relocation);
     let parent = if process == root { Pid(0) } else { Pid(is.parent) };
     if is.life == relatives::OUTLIVED {
         let culprit = if process == root { 0 } else { task.pid_here() };
@@ -222,7 +222,6 @@ fn add(
         return Ok(());
     }
     let place = *all.iter().find(|it| it.pid == process.pid).ok_or(Errno::ESRCH)?;
-    let is_whole_job = tree.is_relocation;
     let is_group_leaderless = !is_whole_job && is_group_leaderless(tree, &place, all);
     if process != root {
         let forker = if parent == INIT { root.pid } else { parent };
@@ -255,8 +254,6 @@ fn add(
         tree.structural_blocker = fact.map(culpable).or(tree.structural_blocker);
     }
     let mut snapshot = snapshot::of_process(task, init, shared)?;
-    let waiting = tree.all.iter().find(|it| is.vfork_waiter != 0 && it.process.pid == parent);
-    let vfork = waiting.map(|it| vfork::dump(is.vfork_waiter, &mut snapshot, &it.snapshot));
     // In the middle of an exec, the address space is incomplete.
     tree.is_partial |= snapshot.outline.facts.executing != 0 || snapshot.mm_info.end_code == 0;
     // On its return it would inherit the flag from the root's surrogate.
@@ -273,8 +270,8 @@ fn add(
         zombies: Vec::new(),
         is_group_leaderless,
         has_foreign_group: job::is_foreign_group(root.job, snapshot.outline.facts.gid)?,
+        vfork: vfork::dump(&tree.all, first, &mut snapshot),
         snapshot,
-        vfork,
     });
     Ok(())
 }

@@ -13,7 +13,10 @@ use kapi::{
 use netproto::{JobId, Pid};
 use sched_migrate::eligible::Object;
 
-use crate::{job, net, proc::types::process::ProcessSnapshot};
+use crate::{
+    job, net,
+    proc::types::{process::ProcessSnapshot, tree::Member},
+};
 
 /// Whether the job's home can restore a `vfork`.
 pub(crate) fn can_return(job: JobId) -> bool {
@@ -51,10 +54,16 @@ pub(crate) fn waits_for_child(job: JobId, task: &Task) -> bool {
     main.is_some_and(|main| all.iter().any(|it| it.is.vfork_waiter == main.is.tid))
 }
 
-/// Describes the `vfork` of a child, and leaves a shared address space to the parent's snapshot.
+/// Describes the `vfork` of a process, if any, and leaves shared memory to the parent's snapshot.
 #[inline(never)]
-pub(crate) fn dump(waiter: u32, child: &mut ProcessSnapshot, parent: &ProcessSnapshot) -> Vfork {
-    let shares_memory = child.mm.id() == parent.mm.id();
+pub(crate) fn dump(
+    before: &[Member],
+    main: &Relative,
+    child: &mut ProcessSnapshot,
+) -> Option<Vfork> {
+    let waiter = Some(main.is.vfork_waiter).filter(|id| *id != 0).map(Pid)?;
+    let parent = before.iter().find(|it| it.process.pid.0 == main.is.parent)?;
+    let shares_memory = child.mm.id() == parent.snapshot.mm.id();
     child.outline.facts.vforked = 0;
     if shares_memory {
         child.outline.facts.shared.mm = 0;
@@ -62,5 +71,5 @@ pub(crate) fn dump(waiter: u32, child: &mut ProcessSnapshot, parent: &ProcessSna
         child.mappings.clear();
         child.ring_fds.retain(|_, _| false);
     }
-    Vfork { waiter: Pid(waiter), shares_memory }
+    Some(Vfork { waiter, shares_memory })
 }

@@ -3,6 +3,7 @@
 //! to run, or all are discarded.
 
 mod member;
+pub(super) mod vfork;
 
 use alloc::{boxed::Box, sync::Arc, vec::Vec};
 
@@ -26,7 +27,7 @@ use netproto::{AttemptId, Epoch, GlobalPid, Slot};
 use sched_migrate::{effect::Arrival, failure::POOL_FULL_VERSION, table::Table, Failure};
 
 pub(crate) use self::member::Member;
-use super::{checkpoint::Checkpoint, vfork};
+use super::checkpoint::Checkpoint;
 use crate::{
     job::{self, list::Relocation, Tables},
     net,

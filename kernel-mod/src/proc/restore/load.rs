@@ -25,10 +25,9 @@ use sched_migrate::Step;
 
 use super::{
     confined,
-    incoming::{Incoming, Member, Phase},
+    incoming::{vfork, Incoming, Member, Phase},
     pages,
     restorer::Control,
-    vfork,
 };
 use crate::{
     job,

@@ -30,11 +30,14 @@ use super::{
     check,
     checkpoint::Outcome,
     files,
-    incoming::{count_down, Incoming, Member, Phase},
+    incoming::{
+        count_down,
+        vfork::{self, Stage},
+        Incoming, Member, Phase,
+    },
     load,
     syscalls::{self, FreezeInput},
     terminals,
-    vfork::{self, Stage},
 };
 use crate::job::{self, list::Relocation};
 use crate::proc::{

@@ -12,11 +12,12 @@ use kapi::{
 use netproto::GlobalPid;
 use sched_migrate::table::Table;
 
+use super::vfork::Stage;
 use crate::{
     postcopy::address_space,
     proc::{
         object::{fd::node_socket, locks::Detached},
-        restore::{syscalls::Lists, vfork::Stage},
+        restore::syscalls::Lists,
     },
 };
 

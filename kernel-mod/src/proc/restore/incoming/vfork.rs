@@ -14,7 +14,7 @@ use kapi::{
 };
 use netproto::{GlobalPid, Pid};
 
-use super::incoming::{Incoming, Member};
+use super::{Incoming, Member};
 
 /// The kernel has no event for the death of a task.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -49,25 +49,25 @@ fn wait(incoming: &Incoming, other: &Member, stage: Stage) -> Result {
 }
 
 /// Announces that a process has reached a stage.
-pub(super) fn reach(member: &Member, stage: Stage) {
+pub(crate) fn reach(member: &Member, stage: Stage) {
     member.progress.lock().stage = stage;
     member.wake.wake_all();
 }
 
 /// Like [`reach`], once its borrowers have.
-pub(super) fn reach_with_borrowers(incoming: &Incoming, member: &Member, stage: Stage) -> Result {
+pub(crate) fn reach_with_borrowers(incoming: &Incoming, member: &Member, stage: Stage) -> Result {
     let mut borrowers = children(incoming, member).filter(|it| it.is_borrower());
     borrowers.try_for_each(|it| wait(incoming, it, stage)).map(|()| reach(member, stage))
 }
 
 /// Waits until the lender, if there is one, has reached a stage.
-pub(super) fn follow_lender(incoming: &Incoming, member: &Member, stage: Stage) -> Result {
+pub(crate) fn follow_lender(incoming: &Incoming, member: &Member, stage: Stage) -> Result {
     lender(incoming, member).map_or(Ok(()), |it| wait(incoming, it, stage))
 }
 
 /// Takes the exec of a borrower past its point of no return, and into the lender's address space.
 #[inline(never)]
-pub(super) fn borrow(bprm: &Bprm<'_>, incoming: &Incoming, member: &Member) -> Result {
+pub(crate) fn borrow(bprm: &Bprm<'_>, incoming: &Incoming, member: &Member) -> Result {
     let lender = lender(incoming, member).ok_or(Errno::EINVAL)?;
     wait(incoming, lender, Stage::Prepared)?;
     bprm.set_nondumpable();
@@ -76,7 +76,7 @@ pub(super) fn borrow(bprm: &Bprm<'_>, incoming: &Incoming, member: &Member) -> R
 
 /// Has the calling thread wait for its child before it runs, if it was in a `vfork`.
 #[inline(never)]
-pub(super) fn resume_wait(current: &CurrentTask, incoming: &Incoming, member: &Member) -> Result {
+pub(crate) fn resume_wait(current: &CurrentTask, incoming: &Incoming, member: &Member) -> Result {
     let is_awaited = |child: &&Member| {
         child.memory().is_ok_and(|it| it.vfork.is_some_and(|it| it.waiter == Pid(current.id())))
     };
@@ -95,7 +95,7 @@ fn outlast(other: &Member, condition: impl Fn() -> bool) {
 
 /// Lets the lender resume first. It could otherwise make the address space dumpable again after
 /// the borrower has changed its user.
-pub(super) fn let_lender_run(incoming: &Incoming, member: &Member) {
+pub(crate) fn let_lender_run(incoming: &Incoming, member: &Member) {
     if let Some(lender) = lender(incoming, member) {
         outlast(lender, || lender.progress.lock().runs);
     }
