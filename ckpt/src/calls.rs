@@ -152,9 +152,9 @@ impl Program {
         self.call(SCHED_SETAFFINITY, &[Is(0), Is(wide(processors.len())), at])
     }
 
-    /// Joins a process group.
-    pub fn join(&mut self, group: Pid) -> Result {
-        self.call(SETPGID, &[Is(0), Is(group.0.into())])
+    /// Puts a child, or the caller if that is 0, into a process group.
+    pub fn join(&mut self, child: Pid, group: Pid) -> Result {
+        self.call(SETPGID, &[Is(child.0.into()), Is(group.0.into())])
     }
 
     /// Gives a mapping the advice that it had.

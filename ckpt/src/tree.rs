@@ -92,6 +92,15 @@ impl ProcessIds {
         within.any(|it| it.pid == it.group || Some(it) == all.first())
     }
 
+    /// Whether its parent can put it into its group once all processes exist, even as a zombie.
+    pub fn can_be_put_in_group(&self, all: &[Self]) -> bool {
+        let find = |pid| all.iter().find(|other| other.pid == pid);
+        let has_leader =
+            find(self.group).is_some_and(|it| it.group == self.group && it.parent != LOST);
+        find(self.parent).is_some_and(|it| it.session == self.session)
+            && (has_leader || self.is_in_leaderless_group(all))
+    }
+
     /// Whether a restore can recreate a descendant's group and session. `all` begins with the root.
     ///
     /// Each process creates its own session or group before it forks, and joins another's group
@@ -200,6 +209,11 @@ pub fn group_to_join<'a>(
     let (mut all, group) = (all.into_iter().peekable(), member.group_pid);
     let is_other = ![all.peek()?.subject.group_pid, member.process.pid].contains(&group);
     (is_other && has_process(all, group)).then_some(group)
+}
+
+/// Whether only zombies are in a group, and none of them leads it.
+pub fn is_group_of_zombies(all: &[Manifest], group: Pid) -> bool {
+    !has_process(all.iter(), group) && all.iter().all(|it| it.subject.group_pid != group)
 }
 
 /// Whether a member or one of their zombies has this PID.

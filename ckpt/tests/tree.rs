@@ -115,6 +115,7 @@ fn the_former_group_is_inherited_and_groups_with_a_leader_are_joined() {
         pid: Pid(77),
         name: [0; 16],
         leads_group: true,
+        joins: Pid(0),
         status: 0,
         started_ns: 0,
         usage: Default::default(),
@@ -171,6 +172,7 @@ fn zombies_count_as_members() {
             pid: Pid(77),
             name,
             leads_group,
+            joins: Pid(0),
             status: 0,
             started_ns: 0,
             usage: Default::default(),
@@ -270,4 +272,41 @@ fn orphans_inherit_their_sessions() {
     assert_eq!(parent_of([20, 1, 10, 10]), Some((10, false)));
     assert_eq!(parent_of([20, 1, 15, 15]), Some((15, true)));
     assert_eq!(parent_of([20, 1, 20, 1]), None);
+}
+
+#[test]
+fn a_zombie_keeps_the_group_that_it_has_joined() {
+    let cases = [
+        ([9, 3, 3, 2], false),
+        ([10, 9, 10, 2], true),
+        // In a sibling's group, and in one whose leader is gone.
+        ([11, 9, 10, 2], true),
+        ([12, 9, 8, 2], true),
+        // It was born before its parent's session.
+        ([13, 9, 13, 13], false),
+        ([14, 13, 10, 2], false),
+    ];
+    let ids = |[pid, parent, group, session]: [Pid; 4]| ProcessIds { pid, parent, group, session };
+    let all = cases.map(|(it, _)| ids(it.map(Pid)));
+    assert_eq!(all.map(|it| it.can_be_put_in_group(&all)), cases.map(|(_, can)| can));
+
+    let mut root = member(9, 0);
+    root.subject.group_pid = Pid(3);
+    let Body::Live(memory) = &mut root.body else { unreachable!() };
+    let zombie = |(pid, joins)| Zombie {
+        pid: Pid(pid),
+        name: [0; 16],
+        leads_group: pid == 10,
+        joins: Pid(joins),
+        status: 0,
+        started_ns: 0,
+        usage: ckpt::object::usage::Usage::default(),
+    };
+    memory.process_state.zombies = [(10, 0), (11, 10), (12, 8)].map(zombie).to_vec();
+    let members = vec![root];
+    assert_eq!(
+        [3, 10, 8].map(|it| tree::is_group_of_zombies(&members, Pid(it))),
+        [false, false, true]
+    );
+    assert_eq!(tree::decode(&image(&members)), Ok(members));
 }

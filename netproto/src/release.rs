@@ -17,6 +17,9 @@ pub const COMPANIONS: u32 = 11;
 /// [`crate::msg::process::Scope::MEMBERS`].
 pub const RECALLS: u32 = 11;
 
+/// The first version that restores a zombie in a process group which it has joined.
+pub const ZOMBIE_GROUPS: u32 = 11;
+
 /// The first version that supports rolling upgrades.
 const FIRST_ROLLING: u32 = 8;
 

@@ -20,6 +20,8 @@ pub struct Zombie {
     pub name: [u8; 16],
     /// Whether it leads a process group.
     pub leads_group: bool,
+    /// The process group that its parent has to put it into, or 0. Since cluster version 11.
+    pub joins: Pid,
     /// Its wait status.
     pub status: u16,
     /// When it was created, by the boot clock of its job.
@@ -87,11 +89,16 @@ impl Record for ProcessState {
         })?;
         out.list(&self.segments, VMAS_MAX, Field::Content, |bytes, out| {
             out.string(bytes, SHARED_LEN_MAX, Field::Content)
-        })
+        })?;
+        // The version stays, so that an older reader refuses these bytes instead of skipping them.
+        if self.zombies.iter().any(|zombie| zombie.joins != Pid(0)) {
+            self.zombies.iter().try_for_each(|zombie| out.u32(zombie.joins.0))?;
+        }
+        Ok(())
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
+        let mut state = Self {
             threads: reader.list(THREADS_MAX, 4, Field::Thread, |reader| reader.u32().map(Pid))?,
             barriers: reader.u32()?,
             sandbox: Sandbox {
@@ -105,6 +112,7 @@ impl Record for ProcessState {
                     pid: Pid(reader.u32()?),
                     name: reader.array()?,
                     leads_group: flag(reader)?,
+                    joins: Pid(0),
                     status: reader.u16()?,
                     started_ns: reader.u64()?,
                     usage: usage::decode(reader)?,
@@ -113,6 +121,12 @@ impl Record for ProcessState {
             segments: reader.list(VMAS_MAX, 4, Field::Content, |reader| {
                 reader.string(SHARED_LEN_MAX, Field::Content)
             })?,
-        })
+        };
+        if reader.remaining() != 0 {
+            for zombie in &mut state.zombies {
+                zombie.joins = Pid(reader.u32()?);
+            }
+        }
+        Ok(state)
     }
 }

@@ -119,6 +119,7 @@ pub(super) fn process_state(rng: &mut Rng) -> ProcessState {
             pid: Pid(rng.u32()),
             name: [rng.byte(); 16],
             leads_group: rng.coin(),
+            joins: Pid(0),
             status: rng.byte().into(),
             started_ns: rng.draw(),
             usage: usage(rng),

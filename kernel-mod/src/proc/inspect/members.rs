@@ -14,7 +14,7 @@ use kapi::{
     },
     Errno, Result,
 };
-use netproto::{GlobalPid, Pid, Slot};
+use netproto::{release, GlobalPid, Pid, Slot};
 use sched_migrate::eligible::Fact;
 
 use super::snapshot;
@@ -228,6 +228,10 @@ fn add(
         let culpable = |fact| (fact, task.pid_here());
         let (former, keeps_thread) = (tree.former_group, !tree.must_return);
         let has_stayed = parent != INIT && former.is_some_and(|it| place.has_stayed_in(it, all));
+        let can_join = is.life == relatives::ZOMBIE
+            && tree.reader_version >= release::ZOMBIE_GROUPS
+            && place.can_be_put_in_group(all)
+            && (is_group_leaderless || !place.is_in_leaderless_group(all));
         let Some(parent) = tree.all.iter_mut().find(|it| it.process.pid == forker) else {
             return tree.structural_blocker.map(drop).ok_or(Errno::ESRCH);
         };
@@ -236,10 +240,11 @@ fn add(
             let has_group = place.is_born_in_group(all)
                 || has_stayed && forker != root.pid
                 || is_group_leaderless && parent.task.group() == is.group;
-            let fact = child_blocker(threads, has_group || is_whole_job, keeps_thread);
+            let joins = !has_group && !is_whole_job && can_join;
+            let fact = child_blocker(threads, has_group || joins || is_whole_job, keeps_thread);
             tree.structural_blocker = fact.map(culpable).or(tree.structural_blocker);
             parent.zombies.try_reserve(1)?;
-            parent.zombies.push(usage::zombie(first));
+            parent.zombies.push(usage::zombie(first, joins));
             return Ok(());
         }
         if is_away(process)? {

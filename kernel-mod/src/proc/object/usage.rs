@@ -29,11 +29,12 @@ pub(crate) fn of_process(Facts { times, .. }: &Facts) -> Times {
 }
 
 /// Describes a child that has exited and was not waited for.
-pub(crate) fn zombie(Relative { task, is }: &Relative) -> Zombie {
+pub(crate) fn zombie(Relative { task, is }: &Relative, joins: bool) -> Zombie {
     Zombie {
         pid: Pid(is.pid),
         name: task.comm(),
         leads_group: is.group == is.pid,
+        joins: Pid(if joins { is.group } else { 0 }),
         status: is.status as u16,
         started_ns: task.started_ns(),
         usage: from_raw(&task.total_usage()),

@@ -187,13 +187,23 @@ impl ParkedThread {
         let late = &self.late_threads(current, part)?;
         let all = incoming.members.iter().map(|it| &it.manifest);
         let group = tree::group_to_join(&member.manifest.subject, all);
+        let zombies = &member.memory()?.process_state.zombies;
         let now = timers::catch_up(task, &part.freeze.clocks)?;
         // Under `no_new_privs`, the exec of the image has already reset the effective UID.
         let own_user = current.is_root().then_some(member.manifest.creds.user.effective);
         let cpu = xsave::change(current, &member.manifest, part)?;
         let omits_pollers = fd::io_uring::omits_pollers(incoming.process.job)?;
-        let input =
-            FreezeInput { part, late, group, now, cpu, own_user, omits_pollers, may_unbind };
+        let input = FreezeInput {
+            part,
+            late,
+            group,
+            zombies,
+            now,
+            cpu,
+            own_user,
+            omits_pollers,
+            may_unbind,
+        };
         member.lists.lock().end(current, &input)?;
         vfork::reach_with_borrowers(incoming, member, Stage::Mapped)?;
         if !part.files.descriptions.iter().any(FileKind::is_created) {

@@ -6,7 +6,7 @@ use ckpt::{
     calls::{Program, Start, FIRST_FREE_FD},
     freeze::Clocks,
     manifest::Memory,
-    object::memory_policy::Policy,
+    object::{memory_policy::Policy, process_state::Zombie},
     xsave::CpuChange,
     EncodeError, FreezeImage, Manifest,
 };
@@ -50,6 +50,7 @@ pub(crate) struct FreezeInput<'a> {
     pub(crate) part: &'a FreezeImage,
     pub(crate) late: &'a [Pid],
     pub(crate) group: Option<Pid>,
+    pub(crate) zombies: &'a [Zombie],
     pub(crate) now: Clocks,
     pub(crate) cpu: CpuChange,
     /// The effective UID of the process, if the restorer has root's.
@@ -77,7 +78,9 @@ impl FreezeInput<'_> {
             let is_first = thread.id == part.freeze.process.pid;
             if is_first {
                 part.change.map.iter().try_for_each(|vma| program.advise(vma))?;
-                self.group.iter().try_for_each(|group| program.join(*group))?;
+                self.group.iter().try_for_each(|group| program.join(Pid(0), *group))?;
+                let mut joiners = self.zombies.iter().filter(|it| it.joins != Pid(0));
+                joiners.try_for_each(|it| program.join(it.pid, it.joins))?;
                 part.memory_policies.bind_ranges(program, numa_nodes)?;
                 part.ptracer.set(program)?;
                 program.regions(&part.regions)?;

@@ -16,6 +16,7 @@ use nix::sys::signal::{kill, SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{waitid, waitpid, Id, WaitPidFlag, WaitStatus};
 use nix::unistd::{getpgrp, getsid, setpgid, setsid, ForkResult, Pid};
+use std::collections::BTreeSet;
 
 /// Forks the helpers of all processes. Returns in each helper, with the index of its process.
 pub(super) fn fork_all(
@@ -173,6 +174,28 @@ pub(super) fn make_zombie(
         return device.image_attach(image).and(Err(Errno::EINVAL));
     };
     wait_for_zombie(child, zombie)
+}
+
+/// Creates the groups whose only members are zombies of the caller. A temporary child has the PID
+/// of the leader. The restorer puts zombies into all other groups.
+pub(super) fn group_zombies(
+    device: &Device,
+    image: u64,
+    zombies: &[Zombie],
+    members: &[Manifest],
+) -> nix::Result<()> {
+    let groups: BTreeSet<_> = zombies.iter().map(|it| it.joins).filter(|it| it.0 != 0).collect();
+    for group in groups.into_iter().filter(|it| ckpt::tree::is_group_of_zombies(members, *it)) {
+        let ForkResult::Parent { child: leader } = fork(device, image, group.0)? else {
+            std::process::exit(0)
+        };
+        setpgid(leader, leader)?;
+        for zombie in zombies.iter().filter(|it| it.joins == group) {
+            setpgid(Pid::from_raw(zombie.pid.0.cast_signed()), leader)?;
+        }
+        waitpid(leader, None)?;
+    }
+    Ok(())
 }
 
 /// Waits until a child has exited as the zombie did, without reaping it.

@@ -74,13 +74,16 @@ fn become_process(
     let manifest = &members[own];
     raise(device, own_fd_min(manifest)).map_err(failed_at(Step::Files))?;
     context::begin(manifest, place).map_err(failed_at(Step::Creds))?;
-    for zombie in manifest.memory().iter().flat_map(|memory| &memory.process_state.zombies) {
+    let zombies = manifest.memory().map_or(&[][..], |memory| &memory.process_state.zombies);
+    for zombie in zombies {
         if !is_whole_job && orphans::has_forked(&members, zombie) {
             continue;
         }
         descendants::make_zombie(device, image.id, zombie, is_whole_job)
             .map_err(failed_at(Step::Fork))?;
     }
+    descendants::group_zombies(device, image.id, zombies, &members)
+        .map_err(failed_at(Step::Fork))?;
     descendants::drop_child_signal().map_err(failed_at(Step::Fork))?;
     rights::take_on(&manifest.creds, place).map_err(failed_at(Step::Creds))?;
     device.image_files(&image).map_err(failed_at(Step::Files))?;
