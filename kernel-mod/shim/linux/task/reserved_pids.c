@@ -5,6 +5,7 @@
  */
 #include <linux/idr.h>
 #include <linux/pid_namespace.h>
+#include <linux/rculist.h>
 #include <linux/slab.h>
 #include <linux/sort.h>
 #include <linux/tracepoint.h>
@@ -16,13 +17,16 @@
 
 struct kpi_reserved_pids {
 	struct list_head node;
+	struct rcu_head rcu;
 	struct pid *root; /* keeps the namespace alive */
+	const struct pid_namespace *ns; /* only compared, since a reader may outlast root */
 	u32 count;
 	u32 ids[]; /* ascending */
 };
 
+/* Forks read it under RCU. */
 static LIST_HEAD(reserved_all);
-static DEFINE_RAW_SPINLOCK(reserved_lock);
+static DEFINE_SPINLOCK(reserved_lock);
 static struct tracepoint *reserved_fork_point;
 
 /* The highest reserved ID from first up to, but excluding, end. 0 if there is none. */
@@ -31,9 +35,8 @@ static u32 reserved_last(const struct pid_namespace *ns, u32 first, u32 end)
 	const struct kpi_reserved_pids *it;
 	u32 last = 0;
 
-	guard(raw_spinlock)(&reserved_lock);
-	list_for_each_entry(it, &reserved_all, node) {
-		if (ns_of_pid(it->root) != ns || it->ids[it->count - 1] < first)
+	list_for_each_entry_rcu(it, &reserved_all, node) {
+		if (it->ns != ns || it->ids[it->count - 1] < first)
 			continue;
 		for (u32 i = 0; i < it->count && it->ids[i] < end; i++)
 			if (it->ids[i] >= first)
@@ -81,20 +84,21 @@ struct kpi_reserved_pids *kpi_pids_reserve(struct task_struct *root, const u32 *
 	if (!new)
 		return NULL;
 	new->root = get_task_pid(root, PIDTYPE_PID);
+	new->ns = ns_of_pid(new->root);
 	new->count = count;
 	memcpy(new->ids, ids, count * sizeof(*ids));
 	sort(new->ids, count, sizeof(*ids), reserved_compare, NULL);
-	guard(raw_spinlock)(&reserved_lock);
-	list_add(&new->node, &reserved_all);
+	guard(spinlock)(&reserved_lock);
+	list_add_rcu(&new->node, &reserved_all);
 	return new;
 }
 
 void kpi_pids_release(struct kpi_reserved_pids *reserved)
 {
-	scoped_guard(raw_spinlock, &reserved_lock)
-		list_del(&reserved->node);
+	scoped_guard(spinlock, &reserved_lock)
+		list_del_rcu(&reserved->node);
 	put_pid(reserved->root);
-	kfree(reserved);
+	kfree_rcu(reserved, rcu);
 }
 
 static void reserved_match(struct tracepoint *point, void *unused)
