@@ -22,7 +22,7 @@ pub enum Need {
         /// The address of its `siginfo_t`, if the caller provides that.
         info: Option<u64>,
     },
-    /// The group or session of a process.
+    /// The group or session of a process; 0 is the caller.
     Id(Membership, u32),
     /// The process or thread with this ID.
     Task(u32),
@@ -90,8 +90,11 @@ pub fn check(syscall: &Syscall) -> Option<Watch> {
         Call::tgkill => signal(thread, third, None),
         Call::rt_sigqueueinfo => signal(Target::Process(first), second, Some(args[2])),
         Call::rt_tgsigqueueinfo => signal(thread, third, Some(args[3])),
-        Call::getpgid => of_first(Need::Id(Membership::Group, first), ForProxy),
-        Call::getsid => of_first(Need::Id(Membership::Session, first), ForProxy),
+        // A proxy and an orphan that has returned are in another group than their programs expect.
+        Call::getpgrp => Some(watch(Need::Id(Membership::Group, 0), Always)),
+        Call::getpgid | Call::getsid if first != 0 && !is_id(first) => None,
+        Call::getpgid => Some(watch(Need::Id(Membership::Group, first), Always)),
+        Call::getsid => Some(watch(Need::Id(Membership::Session, first), Always)),
         Call::setpgid if first != 0 || second != 0 => {
             let need = Need::SetGroup { pid: first, group: second };
             Some(Watch { result: -EPERM, ..watch(need, ForStandIn) })
@@ -138,8 +141,7 @@ mod tests {
 
     #[test]
     fn calls_on_the_caller_are_not_watched() {
-        for name in ["prlimit64", "sched_getaffinity", "setpriority", "setpgid", "getpgid", "prctl"]
-        {
+        for name in ["prlimit64", "sched_getaffinity", "setpriority", "setpgid", "prctl"] {
             assert_eq!(watch(name, &[0, 0]), None, "{name}");
         }
         assert_eq!(watch("kill", &[u64::MAX, 15]), None);

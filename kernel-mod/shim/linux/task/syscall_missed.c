@@ -30,6 +30,7 @@ static struct kprobe missed_probes[] = {
 	{ .symbol_name = "__x64_sys_rt_tgsigqueueinfo" },
 	{ .symbol_name = "__x64_sys_getpgid" },
 	{ .symbol_name = "__x64_sys_getsid" },
+	{ .symbol_name = "__x64_sys_getpgrp" },
 	{ .symbol_name = "__x64_sys_getpriority" },
 	{ .symbol_name = "__x64_sys_setpriority" },
 	{ .symbol_name = "__x64_sys_pidfd_open" },

@@ -12,12 +12,11 @@ use crate::{
     job,
     postcopy::address_space,
     proc::{
-        guard::groups,
         placement::listed,
         restore::incoming::{Incoming, Member, INCOMING},
         runtime::{
             residents::{SPACES, WITHOUT_SURROGATE},
-            Input, Runtime,
+            rpc, Input, Runtime,
         },
         surrogate::{
             delegation,
@@ -121,10 +120,15 @@ fn register_process(
             state.group = Some(group);
             state.home_ids = is_from_home.then_some(ids);
         });
-        if !is_from_home {
-            // Its orphans cannot ask once it has exited. If this fails, the first call asks.
+        // Its orphans cannot ask once it has exited. Even at home, a group in the init's session
+        // may be a substitute.
+        if !is_from_home || subject.session_pid == ckpt::tree::INIT && !incoming.is_exec() {
             let root = record.clone();
-            let _ = proc.spawn(move || _ = groups::ids_of_root(&root));
+            let _ = proc.spawn(move || {
+                if let Ok(ids) = rpc::query_ids(origin, process) {
+                    root.state.lock().home_ids = Some(ids);
+                }
+            });
         }
         return Ok(tables[&RECORDS].insert(process, record)?);
     }

@@ -69,6 +69,7 @@ pub(super) fn missed(current: &Current, call: &Syscall) -> Option<Result<u64>> {
             .map(|()| 0)
         }
         Need::Id(_, 1) => return None,
+        Need::Id(of, 0) => relatives::id_of(of, caller),
         Need::Id(of, pid) => relatives::id_of(of, recaller.other(pid)),
         Need::Task(id) => return recaller.wait(id, recaller.ask(Scope::THREAD, id)),
         Need::SetGroup { pid, group } => return recaller.wait(pid, recaller.set_group(pid, group)),

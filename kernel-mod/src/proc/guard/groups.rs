@@ -71,7 +71,7 @@ pub(super) fn root_without_ids() -> Option<Arc<Record>> {
 }
 
 /// What the substitutes of a tree stand for. The first call may wait for the surrogate's node.
-pub(crate) fn ids_of_root(root: &Record) -> Result<Ids> {
+pub(super) fn ids_of_root(root: &Record) -> Result<Ids> {
     let (known, group, origin) = {
         let state = root.state.lock();
         (state.home_ids, state.group.unwrap_or(0), state.slot)

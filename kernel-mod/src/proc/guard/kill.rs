@@ -183,11 +183,16 @@ impl Signal {
         if !reaches_all(self.to.job) {
             return Some(self.send());
         }
-        let found = self.for_members().and_then(|it| Ok((it, it.other_nodes()?)));
-        match found {
-            Ok((_, nodes)) if nodes.is_empty() && !is_proxy(self.to) => None,
-            _ => Some(found.and_then(|(members, nodes)| members.spread(&nodes, self.to.pid.0))),
-        }
+        let here = self.to.pid.0;
+        let send = |members: Self| {
+            let (nodes, group) = (members.other_nodes()?, members.to.pid.0);
+            let is_whole = nodes.is_empty() && groups::unlinked(self.to.job, group)? == [group];
+            match is_whole && group == here && !is_proxy(self.to) {
+                true => Ok(None),
+                false => members.spread(&nodes, here).map(Some),
+            }
+        };
+        self.for_members().and_then(send).transpose()
     }
 
     /// Addresses it to all members of its group. The caller's own tree gets it directly.

@@ -30,13 +30,14 @@ use super::{
     restorer::Control,
 };
 use crate::{
-    job,
+    job::{self, list::Job},
     proc::{
         object::{
             fd::{copied, path, replaced},
             file_pages, held, layout, stores, vdso,
         },
-        surrogate::{self, record::Record},
+        runtime::rpc,
+        surrogate::{self, record::Record, signals::EXITED_GROUPS},
         types::outcome::restore_failure,
     },
 };
@@ -58,6 +59,7 @@ pub(crate) fn image(
         return enter_restorer(current, bprm, incoming, member);
     }
     let memory = member.memory()?;
+    note_substitute(incoming, member)?;
     // Do the steps that can fail before the point of no return.
     if incoming.pages() > memcg_max_pages() {
         return Err(Errno::ENOMEM);
@@ -92,6 +94,28 @@ pub(crate) fn image(
         (Err(errno), Some(record)) => back_to_surrogate(current, bprm, incoming, record, errno),
         (made, _) => made,
     }
+}
+
+/// An orphan that returns home cannot enter the session of its group, and gets a new group in its
+/// place. The guard translates the IDs of that, as it does on other nodes.
+#[inline(never)]
+fn note_substitute(incoming: &Incoming, member: &Member) -> Result {
+    let (subject, process) = (&member.manifest.subject, member.process());
+    let is_new = process == incoming.process || subject.is_group_leaderless;
+    let returns = |job: &Job| job.balance && !job.is_away() && !job.is_relocating();
+    if subject.parent_pid != ckpt::tree::INIT
+        || subject.group_pid == process.pid
+        || !is_new
+        || !job::lock()?.jobs.get(process.job).is_ok_and(returns)
+    {
+        return Ok(());
+    }
+    let group = member.task()?.group();
+    // Without its source, the move is about to fail.
+    if let Ok(ids) = rpc::query_ids(incoming.source, process) {
+        job::lock()?[&EXITED_GROUPS].add(process, group, Some(ids));
+    }
+    Ok(())
 }
 
 /// Creates the shared memory of the tree, if this is its root.

@@ -181,7 +181,8 @@ pub(crate) fn forward_stop(record: &Record) {
     forward_from(record, &signal);
 }
 
-/// The process groups of the bodies that have exited most recently.
+/// The process groups of the bodies that have exited most recently, and at home those of the
+/// orphans that have returned.
 ///
 /// A signal to a group is addressed to a body, and must reach the rest of the group even if that
 /// body has exited while the signal was on its way.
@@ -193,11 +194,17 @@ impl ExitedGroups {
 
     pub(crate) fn note(&mut self, record: &Record) {
         let Some(group) = record.state.lock().group else { return };
+        let ids = record.state.lock().home_ids;
+        self.add(record.process, group, ids);
+    }
+
+    /// Notes a group that no surrogate leads to, and the IDs that it stands for.
+    pub(crate) fn add(&mut self, root: GlobalPid, group: u32, ids: Option<Ids>) {
         if self.0.len() == Self::LEN_MAX {
             self.0.pop_back();
         }
         if self.0.try_reserve(1).is_ok() {
-            self.0.push_front((record.process, group, record.state.lock().home_ids));
+            self.0.push_front((root, group, ids));
         }
     }
 
