@@ -198,8 +198,9 @@ fn linked(proc: &Runtime, job: JobId, task: &Task) -> Result<Vec<Tree>> {
 
 /// The root whose return takes `task` home together with all that it is linked to.
 pub(super) fn head(proc: &Runtime, job: JobId, task: &Task) -> Result<Task> {
-    // A restore can give the companions new sessions, but not that of the job's init.
-    let rank = |it: &&Tree| (!it.has_surrogate, it.root().is.session != INIT.0, it.root().is.pid);
+    // A restore can give the companions new sessions, but not that of the job's init. That has the
+    // ID 0 unless the init leads it.
+    let rank = |it: &&Tree| (!it.has_surrogate, it.root().is.session > INIT.0, it.root().is.pid);
     let all = linked(proc, job, task)?;
     all.iter().min_by_key(rank).map(|it| it.root().task.clone()).ok_or(Errno::ESRCH)
 }
