@@ -33,6 +33,9 @@ pub enum Need {
         /// The group.
         group: u32,
     },
+    /// For `pidfd_send_signal`, the process whose directory in `/proc` has this descriptor. Each
+    /// move gives a descendant another one.
+    Directory(u32),
     /// All descendants of the caller, which has become a subreaper.
     Descendants,
 }
@@ -90,6 +93,7 @@ pub fn check(syscall: &Syscall) -> Option<Watch> {
         Call::tgkill => signal(thread, third, None),
         Call::rt_sigqueueinfo => signal(Target::Process(first), second, Some(args[2])),
         Call::rt_tgsigqueueinfo => signal(thread, third, Some(args[3])),
+        Call::pidfd_send_signal => Some(watch(Need::Directory(first), Never)),
         // A proxy and an orphan that has returned are in another group than their programs expect.
         Call::getpgrp => Some(watch(Need::Id(Membership::Group, 0), Always)),
         Call::getpgid | Call::getsid if first != 0 && !is_id(first) => None,

@@ -10,7 +10,7 @@ use crate::{
     errno::{Errno, Result},
     global::Global,
     raw,
-    task::{current::CurrentTask, Installed},
+    task::{current::CurrentTask, Installed, Task},
 };
 
 /// The IDs of the calling process, in its own PID namespace.
@@ -256,6 +256,14 @@ impl Current {
             raw::KPI_FD_TERMINAL => FdClass::Terminal,
             _ => FdClass::Local,
         }
+    }
+
+    /// The PID whose directory in `/proc` one of its descriptors refers to, unless that was made
+    /// before `task` began.
+    pub fn proc_directory(&self, fd: u32, task: Option<&Task>) -> Option<u32> {
+        let task = task.map_or(core::ptr::null_mut(), Task::as_raw);
+        // SAFETY: a task in a system call has a descriptor table; a live task or none.
+        Some(unsafe { raw::kpi_fd_proc_directory(fd, task) }).filter(|pid| *pid != 0)
     }
 
     /// Whether one of its descriptors is a proxy for a netlink socket.

@@ -3,9 +3,12 @@
  * Shows Rust the calls of a balanced job at home that may concern a process on another node. The
  * guard's probe would slow every call of the job, so kprobes watch only these few.
  */
+#include <linux/file.h>
 #include <linux/hash.h>
 #include <linux/kprobes.h>
+#include <linux/magic.h>
 #include <linux/module.h>
+#include <linux/proc_fs.h>
 #include <linux/sched/task_stack.h>
 #include <linux/slab.h>
 #include <linux/task_work.h>
@@ -34,6 +37,7 @@ static struct kprobe missed_probes[] = {
 	{ .symbol_name = "__x64_sys_getpriority" },
 	{ .symbol_name = "__x64_sys_setpriority" },
 	{ .symbol_name = "__x64_sys_pidfd_open" },
+	{ .symbol_name = "__x64_sys_pidfd_send_signal" },
 	{ .symbol_name = "__x64_sys_prlimit64" },
 	{ .symbol_name = "__x64_sys_ptrace" },
 	{ .symbol_name = "__x64_sys_ioprio_get" },
@@ -153,6 +157,24 @@ static int missed_on_call(struct kprobe *probe, struct pt_regs *unused)
 		*id = MISSED_NOBODY;
 	}
 	return 0;
+}
+
+u32 kpi_fd_proc_directory(u32 number, struct task_struct *task)
+{
+	struct file *file __free(fput) = fget(number);
+	const struct dentry *dir = file ? file->f_path.dentry : NULL;
+	s64 age_ns;
+	u32 pid;
+
+	if (!dir || dir->d_sb->s_magic != PROC_SUPER_MAGIC || !IS_ROOT(dir->d_parent) ||
+	    proc_pid_ns(dir->d_sb) != task_active_pid_ns(current) ||
+	    kstrtou32((const char *)dir->d_name.name, 10, &pid))
+		return 0;
+	/* The inode's time is coarse, and no PID is reused within a second. */
+	age_ns = ktime_get_real_ns() - timespec64_to_ktime(inode_get_ctime(d_inode(dir)));
+	if (task && (s64)(ktime_get_boottime_ns() - task->start_boottime) < age_ns - NSEC_PER_SEC)
+		return 0;
+	return pid;
 }
 
 /* Patching kernel text is slow, so no move waits for it. */

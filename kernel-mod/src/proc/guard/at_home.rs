@@ -17,11 +17,17 @@ use netproto::{
 };
 use sched_migrate::guard::{
     at_home::{self, Hold, Need},
-    relatives::Target,
+    relatives::{signal_by_pid, Target},
     Cause, Syscall,
 };
 
-use super::{calling_program, groups, kill::Signal, relatives, root_of, search};
+use super::{
+    caller::Guest,
+    calling_program, groups,
+    kill::Signal,
+    relatives::{id_of, restart_if_transient},
+    root_of, search,
+};
 use crate::{
     fs,
     job::{
@@ -60,7 +66,9 @@ pub(super) fn missed(current: &Current, call: &Syscall) -> Option<Result<u64>> {
     let recaller = Recaller { caller, home, number: call.number };
     let result = match at_home::check(call)?.need {
         // Another node could not apply a security module's rules.
-        Need::Signal { .. } | Need::Id(..) if !current.rights().is_plain => return None,
+        Need::Signal { .. } | Need::Id(..) | Need::Directory(_) if !current.rights().is_plain => {
+            return None
+        }
         Need::Signal { target, number, info } => {
             match (Signal::of_call(current, caller, target, number, info), target) {
                 (Ok(signal), Target::Group(_)) => signal.send_from_home()?,
@@ -69,13 +77,14 @@ pub(super) fn missed(current: &Current, call: &Syscall) -> Option<Result<u64>> {
             .map(|()| 0)
         }
         Need::Id(_, 1) => return None,
-        Need::Id(of, 0) => relatives::id_of(of, caller),
-        Need::Id(of, pid) => relatives::id_of(of, recaller.other(pid)),
+        Need::Id(of, 0) => id_of(of, caller),
+        Need::Id(of, pid) => id_of(of, recaller.other(pid)),
         Need::Task(id) => return recaller.wait(id, recaller.ask(Scope::THREAD, id)),
         Need::SetGroup { pid, group } => return recaller.wait(pid, recaller.set_group(pid, group)),
+        Need::Directory(fd) => return recaller.signal_through(current, call, fd),
         Need::Descendants => return recaller.wait(0, recaller.descendants()),
     };
-    Some(result.map(u64::from).map_err(relatives::restart_if_transient))
+    Some(result.map(u64::from).map_err(restart_if_transient))
 }
 
 /// A process at home whose call needs others there. Its methods fail as [`serve`] does.
@@ -142,6 +151,21 @@ impl Recaller {
             return Ok(());
         }
         self.ask(Scope::GROUP, group)
+    }
+
+    /// Only the home can tell that the PID has not been reused.
+    #[inline(never)]
+    fn signal_through(&self, current: &Current, call: &Syscall, fd: u32) -> Option<Result<u64>> {
+        let pid = current.proc_directory(fd, None)?;
+        let by_pid = signal_by_pid(call, pid, &Guest(current))?;
+        let Need::Signal { target, number, info } = at_home::check(&by_pid)?.need else {
+            return None;
+        };
+        self.wait(pid, self.ask(Scope::THREAD, pid)).or_else(|| {
+            current.proc_directory(fd, Some(&search::find(self.other(pid)).ok()?))?;
+            let signal = Signal::of_call(current, self.caller, target, number, info);
+            Some(signal.and_then(|it| it.send()).map(|()| 0).map_err(restart_if_transient))
+        })
     }
 
     fn descendants(&self) -> Result {
