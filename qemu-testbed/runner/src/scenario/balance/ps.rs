@@ -1,4 +1,4 @@
-//! Scenarios for `ps` and `kill` inside a job whose processes run on other nodes.
+//! Scenarios for `ps`, `kill` and `renice` inside a job whose processes run on other nodes.
 
 use anyhow::{ensure, Result};
 
@@ -6,11 +6,12 @@ use crate::place;
 use crate::support::cluster::Cluster;
 use crate::support::resting::Resting;
 use crate::support::scenario::{long, Scenario};
+use crate::support::scripts::play;
 
 pub(crate) const ALL: &[Scenario] = &[long("balance-ps", ps_and_kill)];
 
 /// A tree moves away. At home, `ps` shows its descendants with their CPU time, signals reach them,
-/// and the tree can return although its PIDs are in use there.
+/// and the tree can return although its PIDs are in use there. Other calls on them recall it.
 fn ps_and_kill(cluster: &mut Cluster) -> Result<()> {
     let script = place::repo().join("qemu-testbed/scenario/balance/ps.sh");
     cluster.push(1, &script, "/var/tmp/ps.sh")?;
@@ -30,5 +31,5 @@ fn ps_and_kill(cluster: &mut Cluster) -> Result<()> {
     cluster.sees_on(1, &sleeper, 1)?;
     let said = job.finish()?;
     ensure!(said == "ready\nlisted\nsignalled\nok", "the job printed: {said}");
-    Ok(())
+    play(cluster, "balance/recalls.py")
 }
