@@ -152,7 +152,8 @@ fn root_of_tree() -> Result<(Task, Option<Arc<Record>>)> {
 
 /// The root of a process's tree on this node, and its record if it has a surrogate. That is the
 /// ancestor which is a child of the job's init, unless it is an orphan of another tree.
-pub(crate) fn root_of(mut top: Task) -> Result<(Task, Option<Arc<Record>>)> {
+pub(crate) fn root_of(task: Task) -> Result<(Task, Option<Arc<Record>>)> {
+    let mut top = task.clone();
     for _ in 0..ckpt::limits::MEMBERS_MAX {
         if top.is_orphan() {
             let tables = job::lock()?;
@@ -160,7 +161,8 @@ pub(crate) fn root_of(mut top: Task) -> Result<(Task, Option<Arc<Record>>)> {
             let body = records.find(|it| it.role() == Role::Body && top.is_in_tree_of(&it.task));
             return Ok(body.map_or((top.clone(), None), |it| (it.task.clone(), Some(it.clone()))));
         }
-        top = top.parent()?;
+        // An ancestor may have been reaped meanwhile.
+        top = top.parent().or_else(|_| task.parent().map(|_| task.clone()))?;
     }
     Err(Errno::E2BIG)
 }
