@@ -102,7 +102,7 @@ def watch_root(it: Server) -> bool:
 
 
 def wait_for_group_of_zombie(it: Server) -> Callable[[], bool]:
-    """Leaves a zombie in the group of a reaped sibling. The result checks that it is still in it."""
+    """Leaves a zombie in the group of a reaped sibling. The result checks its group."""
     leader, second = it.ask("sleeper()"), it.ask("sleeper()")
     for pid in (leader, second):
         it.ask(f"os.setpgid({pid}, {leader}) or 0")

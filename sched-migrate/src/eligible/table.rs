@@ -54,6 +54,9 @@ reasons! {
             "The balancer moves them only together, and only home. Use clusterctl migrate.";
         BelowSubreaper: Move "has a subreaper above it, which would miss its orphans."
             "The balancer moves it only with that ancestor. Use clusterctl migrate.";
+        ChildWatched: Move "has a descendant or thread whose pidfd another process holds, and \
+            would take the move for its exit."
+            "The balancer moves it only with that process. Use clusterctl migrate.";
         ChildNoNewPrivs: Both "lacks the no_new_privs flag that the root of the tree has."
             "Move it separately, or wait for it to exit.";
     }

@@ -142,6 +142,12 @@ impl Task {
         unsafe { raw::kpi_task_is_orphan(self.as_raw()) }
     }
 
+    /// Whether another process of its job has a pidfd for a task of its tree, other than itself.
+    pub fn has_outside_pidfd(&self) -> bool {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_has_outside_pidfd(self.as_raw()) }
+    }
+
     /// The thread with this ID in a namespace.
     pub fn find_thread(ns: &PidNs, id: u32) -> Result<Self> {
         // SAFETY: a live namespace; the result is a reference.

@@ -210,7 +210,10 @@ static int is_that_file(const void *wanted, struct file *file, unsigned int fd)
 	return file == wanted;
 }
 
-bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root)
+/* It takes no reference to a file, which another inspection would count. */
+static bool any_file_outside(struct task_struct *root,
+			     int (*matches)(const void *, struct file *, unsigned int),
+			     const void *data)
 {
 	struct task_struct *process;
 	struct pid_namespace *ns;
@@ -224,8 +227,29 @@ bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root)
 		if (!task_pid_nr_ns(process, ns) || kpi_task_in_tree(process, root))
 			continue;
 		task_lock(process);
-		found = iterate_fd(process->files, 0, is_that_file, file);
+		found = iterate_fd(process->files, 0, matches, data);
 		task_unlock(process);
 	}
 	return found;
+}
+
+bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root)
+{
+	return any_file_outside(root, is_that_file, file);
+}
+
+static int is_pidfd_below(const void *data, struct file *file, unsigned int fd)
+{
+	struct task_struct *root = (struct task_struct *)data, *task;
+	const struct inode *inode = file_inode(file);
+
+	if (inode->i_sb->s_magic != PID_FS_MAGIC)
+		return 0;
+	task = pid_task(inode->i_private, PIDTYPE_PID);
+	return task && task != root && kpi_task_in_tree(task, root);
+}
+
+bool kpi_task_has_outside_pidfd(struct task_struct *root)
+{
+	return any_file_outside(root, is_pidfd_below, root);
 }

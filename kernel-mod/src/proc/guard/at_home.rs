@@ -113,7 +113,7 @@ impl Recaller {
         })
     }
 
-    /// Has the call made again after a pause, unless `asked` says that there is nothing to wait for.
+    /// Has the call made again after a pause, unless `asked` leaves nothing to wait for.
     fn wait(&self, id: u32, asked: Result) -> Option<Result<u64>> {
         let key = search::wait_key(self.number, id);
         let delay = match asked {

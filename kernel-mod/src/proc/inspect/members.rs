@@ -93,6 +93,9 @@ pub(crate) fn snapshot(
     if is_automatic && is_at_home && has_subreaper_above(task) {
         members.structural_blocker.get_or_insert((Fact::BelowSubreaper, 0));
     }
+    if is_automatic && is_at_home && task.has_outside_pidfd() {
+        members.structural_blocker.get_or_insert((Fact::ChildWatched, 0));
+    }
     if copies_state {
         (members.copies_state, members.sockets) = (true, socket_rules(root, cause)?);
     }
@@ -228,10 +231,7 @@ fn add(
         let culpable = |fact| (fact, task.pid_here());
         let (former, keeps_thread) = (tree.former_group, !tree.must_return);
         let has_stayed = parent != INIT && former.is_some_and(|it| place.has_stayed_in(it, all));
-        let can_join = is.life == relatives::ZOMBIE
-            && tree.reader_version >= release::ZOMBIE_GROUPS
-            && place.can_be_put_in_group(all)
-            && (is_group_leaderless || !place.is_in_leaderless_group(all));
+        let can_join = is.life == relatives::ZOMBIE && can_zombie_join(tree, &place, all);
         let Some(parent) = tree.all.iter_mut().find(|it| it.process.pid == forker) else {
             return tree.structural_blocker.map(drop).ok_or(Errno::ESRCH);
         };
@@ -240,12 +240,10 @@ fn add(
             let has_group = place.is_born_in_group(all)
                 || has_stayed && forker != root.pid
                 || is_group_leaderless && parent.task.group() == is.group;
-            let joins = !has_group && !is_whole_job && can_join;
-            let fact = child_blocker(threads, has_group || joins || is_whole_job, keeps_thread);
+            let fact = child_blocker(threads, has_group || can_join || is_whole_job, keeps_thread);
             tree.structural_blocker = fact.map(culpable).or(tree.structural_blocker);
-            parent.zombies.try_reserve(1)?;
-            parent.zombies.push(usage::zombie(first, joins));
-            return Ok(());
+            let zombie = usage::zombie(first, can_join && !has_group);
+            return Ok(parent.zombies.try_reserve(1).map(|()| parent.zombies.push(zombie))?);
         }
         if is_away(process)? {
             tree.structural_blocker.get_or_insert((Fact::DescendantAway, task.pid_here()));
@@ -279,6 +277,13 @@ fn add(
         snapshot,
     });
     Ok(())
+}
+
+fn can_zombie_join(tree: &ProcessTree, place: &ProcessIds, all: &[ProcessIds]) -> bool {
+    !tree.is_relocation
+        && tree.reader_version >= release::ZOMBIE_GROUPS
+        && place.can_be_put_in_group(all)
+        && (!place.is_in_leaderless_group(all) || is_group_leaderless(tree, place, all))
 }
 
 fn is_group_leaderless(tree: &ProcessTree, place: &ProcessIds, all: &[ProcessIds]) -> bool {
