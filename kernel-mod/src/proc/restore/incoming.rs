@@ -329,6 +329,14 @@ impl Incoming {
         self.enter(Phase::Release);
     }
 
+    /// Holds a released descendant back until a surrogate has become the root. Until then that is
+    /// a subreaper with the helper's credentials, which would adopt orphans and refuse signals.
+    pub(crate) fn let_surrogate_run(&self, member: &Member) {
+        if self.record.is_some() && member.process() != self.process {
+            self.root().wait_until_it_runs();
+        }
+    }
+
     /// Ends all helpers. Called by the driver, which gets [`Input::Discarded`] when the last is
     /// gone.
     pub(crate) fn discard(self: &Arc<Self>) {

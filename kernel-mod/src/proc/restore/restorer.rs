@@ -325,6 +325,7 @@ impl ParkedThread {
             let seen = surrogate.map_or(stop, |record| record.state.lock().hidden_stop);
             group_stop::restore(current, stop.after(seen));
         }
+        incoming.let_surrogate_run(member);
         vfork::let_lender_run(incoming, member);
         current.set_dumpable(manifest.creds.dumpable.into());
         current.set_mask(thread.blocked);

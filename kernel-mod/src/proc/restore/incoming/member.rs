@@ -1,12 +1,14 @@
 //! The restore state of one process of an incoming tree.
 
 use alloc::{sync::Arc, vec::Vec};
+use core::time::Duration;
 
 use ckpt::{manifest::Memory, object::pagemap::PageRange, FreezeImage, Manifest};
 use kapi::{
     fd::file_ref::FileRef,
     lock_class,
     task::{current::CurrentTask, Task},
+    wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::GlobalPid;
@@ -20,6 +22,9 @@ use crate::{
         restore::syscalls::Lists,
     },
 };
+
+/// The kernel has no event for the death of a task.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How far the restore of one process has come.
 #[derive(Default)]
@@ -113,5 +118,18 @@ impl Member {
 
     pub(crate) fn task(&self) -> Result<Task> {
         self.helper.lock().clone().ok_or(Errno::ESRCH)
+    }
+
+    /// Waits until `condition` holds, or its helper is gone, or the caller is killed.
+    pub(super) fn outlast(&self, condition: impl Fn() -> bool) {
+        while !condition() && self.task().is_ok_and(|it| !it.dead()) {
+            if self.threads.wait(Mode::Killable, Some(POLL_INTERVAL), &condition).is_err() {
+                break;
+            }
+        }
+    }
+
+    pub(super) fn wait_until_it_runs(&self) {
+        self.outlast(|| self.progress.lock().runs);
     }
 }

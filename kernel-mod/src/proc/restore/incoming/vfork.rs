@@ -5,19 +5,13 @@
 //! image. Both restorers are mapped wherever there is room, so the borrower's must not be mapped or
 //! unmapped while the lender changes the layout. [`Stage`] orders these steps.
 
-use core::time::Duration;
-
 use kapi::{
     task::{binfmt::Bprm, current::CurrentTask, vfork},
-    wait::Mode,
     Errno, Result,
 };
 use netproto::{GlobalPid, Pid};
 
 use super::{Incoming, Member};
-
-/// The kernel has no event for the death of a task.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How far a process has come with its address space.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,24 +78,15 @@ pub(crate) fn resume_wait(current: &CurrentTask, incoming: &Incoming, member: &M
     child.map_or(Ok(()), |child| vfork::wait_for(current, &child.task()?))
 }
 
-/// Waits until `condition` holds, or the helper of `other` is gone, or the caller is killed.
-fn outlast(other: &Member, condition: impl Fn() -> bool) {
-    while !condition() && other.task().is_ok_and(|it| !it.dead()) {
-        if other.threads.wait(Mode::Killable, Some(POLL_INTERVAL), &condition).is_err() {
-            break;
-        }
-    }
-}
-
 /// Lets the lender resume first. It could otherwise make the address space dumpable again after
 /// the borrower has changed its user.
 pub(crate) fn let_lender_run(incoming: &Incoming, member: &Member) {
     if let Some(lender) = lender(incoming, member) {
-        outlast(lender, || lender.progress.lock().runs);
+        lender.wait_until_it_runs();
     }
 }
 
 /// Waits for the borrowers of a discarded tree, which could unmap the code of its surrogate.
 pub(super) fn outlive_borrowers(incoming: &Incoming) {
-    incoming.members.iter().filter(|it| it.is_borrower()).for_each(|it| outlast(it, || false));
+    incoming.members.iter().filter(|it| it.is_borrower()).for_each(|it| it.outlast(|| false));
 }
