@@ -37,7 +37,7 @@ fn the_child_of_a_vfork_needs_its_parent_and_has_no_mappings() {
     let vforked = |parent, waiter, has_mappings| {
         let mut it = member(5, parent);
         let Body::Live(memory) = &mut it.body else { unreachable!() };
-        memory.vfork = Some(Vfork { waiter: Pid(waiter), shares_memory: true });
+        memory.vfork = Some(Vfork { waiter: Pid(waiter), shares_memory: true, exit_signal: 17 });
         (memory.vmas.0, memory.pagemap) = Default::default();
         let mapping = Vma { start: 4096, end: 8192, flags: VmaFlags::READ, kind: VmaKind::Anon };
         memory.vmas.0.extend(Some(mapping).filter(|_| has_mappings));

@@ -20,6 +20,7 @@ struct kpi_relative {
 	u32 life;
 	s32 status; /* of a zombie */
 	u32 vfork_waiter; /* the thread of its parent that waits for its exec, or 0 */
+	u8 exit_signal;
 	u32 odd_exit_signal; /* other than SIGCHLD */
 	u32 odd_death_signal; /* tied to a thread other than the parent's main thread */
 };

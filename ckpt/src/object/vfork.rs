@@ -12,6 +12,8 @@ pub struct Vfork {
     pub waiter: Pid,
     /// It uses its parent's address space, so its own images have no mappings and no pages.
     pub shares_memory: bool,
+    /// The signal that its exit raises, or 0. An exec resets it to `SIGCHLD`.
+    pub exit_signal: u8,
 }
 
 impl Vfork {
@@ -25,10 +27,12 @@ impl Record for Vfork {
 
     fn encode(&self, out: &mut Writer) -> Result<(), EncodeError> {
         out.u32(self.waiter.0)?;
-        out.u8(u8::from(self.shares_memory))
+        out.u8(u8::from(self.shares_memory))?;
+        out.u8(self.exit_signal)
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self { waiter: Pid(reader.u32()?), shares_memory: flag(reader)? })
+        let (waiter, shares_memory) = (Pid(reader.u32()?), flag(reader)?);
+        Ok(Self { waiter, shares_memory, exit_signal: reader.u8()? })
     }
 }

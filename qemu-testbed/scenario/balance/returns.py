@@ -11,7 +11,7 @@ from pathlib import Path
 from stage import AS_USER, TIMESCALE, Actor, eventually, process, sh
 
 DIRECTORY = "/var/tmp/returns"
-VFORKS = "threads killed thawed signal nested spawn pidfd files unshared".split()
+VFORKS = "threads killed thawed signal nested spawn pidfd files unshared exit".split()
 GROUPS = {
     "states": ["beside_set_id_child()", "set_id_with_lock()", "with_bare_paths()",
                "in_forbidden_directory()", "with_forbidden_program()", "with_death_signal()",

@@ -23,6 +23,7 @@
 static volatile int error, steps, handled_at;
 static volatile pid_t child;
 static sem_t asked, answered;
+static char stack[1 << 16] __attribute__((aligned(16)));
 
 static void need_home(void)
 {
@@ -156,7 +157,6 @@ static void spawn(void)
 
 static void with_pidfd(int flags)
 {
-	static char stack[1 << 16] __attribute__((aligned(16)));
 	siginfo_t info = { 0 };
 	int pidfd = -1;
 	pid_t pid = clone(run_true, stack + sizeof(stack), flags | CLONE_PIDFD, NULL, &pidfd);
@@ -164,6 +164,25 @@ static void with_pidfd(int flags)
 	waitid(P_PIDFD, pidfd, &info, WEXITED | WNOWAIT);
 	printf("pidfd %d, ", info.si_pid == pid);
 	report(pid);
+}
+
+static int only_exit(void *unused)
+{
+	(void)unused;
+	need_home();
+	_exit(0);
+}
+
+// A plain wait ignores a child that raises another signal than SIGCHLD.
+static void with_exit_signal(void)
+{
+	pid_t pid;
+
+	signal(SIGUSR1, on_signal);
+	pid = clone(only_exit, stack + sizeof(stack), CLONE_VM | CLONE_VFORK | SIGUSR1, NULL);
+	printf("plain %d, ", waitpid(pid, NULL, 0) == pid);
+	printf("all %d, ", waitpid(pid, NULL, __WALL) == pid);
+	printf("error %d, handled at %d\n", error, handled_at);
 }
 
 // Without CLONE_VM, the parent waits all the same, so it finds what the child has written.
@@ -212,6 +231,8 @@ int main(int argc, char **argv)
 		with_pidfd(CLONE_VM | CLONE_VFORK | CLONE_FILES | SIGCHLD);
 	} else if (!strcmp(name, "unshared")) {
 		unshared();
+	} else if (!strcmp(name, "exit")) {
+		with_exit_signal();
 	} else {
 		return 2;
 	}

@@ -23,3 +23,9 @@ pub fn wait_for(_own: &CurrentTask, child: &Task) -> Result {
     // SAFETY: a live task; `_own` proves that the caller is a user task.
     Errno::check(unsafe { raw::kpi_vfork_wait(child.as_raw()) }).map(drop)
 }
+
+/// Sets the signal that the exit of the calling process raises in its parent.
+pub fn set_exit_signal(_own: &CurrentTask, signal: u8) {
+    // SAFETY: `_own` proves that the caller is a user task; the shim checks the signal.
+    unsafe { raw::kpi_vfork_set_exit_signal(signal) }
+}

@@ -185,6 +185,7 @@ static struct kpi_relative relative_of(struct task_struct *thread, struct pid_na
 		.life = life_of(thread),
 		.vfork_waiter = holon_vfork_waiter(thread, ns),
 		.status = sig->flags & SIGNAL_GROUP_EXIT ? sig->group_exit_code : thread->exit_code,
+		.exit_signal = thread->group_leader->exit_signal,
 		.odd_exit_signal = thread->group_leader->exit_signal != SIGCHLD,
 		.odd_death_signal = thread->pdeath_signal && !thread_group_leader(parent),
 	};

@@ -43,7 +43,7 @@ static struct task_struct *vfork_waiter(struct task_struct *child)
 	struct task_struct *parent;
 	struct vfork_wait *wait;
 
-	if (!child->vfork_done || !pid_alive(child) || child->exit_signal != SIGCHLD)
+	if (!child->vfork_done || !pid_alive(child) || !thread_group_leader(child))
 		return NULL;
 	/* The completion of a new task may not be initialized yet. */
 	if (smp_load_acquire(&child->__state) == TASK_NEW)
@@ -181,6 +181,16 @@ int kpi_vfork_wait(struct task_struct *child)
 	if (rc)
 		vfork_wait_free(wait);
 	return rc;
+}
+
+void kpi_vfork_set_exit_signal(u8 signal)
+{
+	if (signal == SIGCHLD || !valid_signal(signal) || !thread_group_leader(current))
+		return;
+	guard(rcu)();
+	/* The exec of the parent's image would otherwise turn the signal into SIGCHLD. */
+	current->parent_exec_id = READ_ONCE(rcu_dereference(current->real_parent)->self_exec_id);
+	WRITE_ONCE(current->exit_signal, signal);
 }
 
 /*

@@ -38,7 +38,7 @@ pub(crate) fn threads_of(root: &Task, takes_vforks: bool) -> Result<Vec<Relative
         let is = all[index].is;
         let is_waiter = |it: &Relative| (it.is.tid, it.is.pid) == (is.vfork_waiter, is.parent);
         if takes_vforks && is.life == relatives::VFORKED && all.iter().any(is_waiter) {
-            all[index].is.life = relatives::RUNS;
+            (all[index].is.life, all[index].is.odd_exit_signal) = (relatives::RUNS, 0);
         } else {
             all[index].is.vfork_waiter = 0;
         }
@@ -71,5 +71,5 @@ pub(crate) fn dump(
         child.mappings.clear();
         child.ring_fds.retain(|_, _| false);
     }
-    Some(Vfork { waiter, shares_memory })
+    Some(Vfork { waiter, shares_memory, exit_signal: main.is.exit_signal })
 }

@@ -326,7 +326,7 @@ impl ParkedThread {
             group_stop::restore(current, stop.after(seen));
         }
         incoming.let_surrogate_run(member);
-        vfork::let_lender_run(incoming, member);
+        vfork::release(current, incoming, member);
         current.set_dumpable(manifest.creds.dumpable.into());
         current.set_mask(thread.blocked);
         member.progress.lock().runs = true;

@@ -78,9 +78,12 @@ pub(crate) fn resume_wait(current: &CurrentTask, incoming: &Incoming, member: &M
     child.map_or(Ok(()), |child| vfork::wait_for(current, &child.task()?))
 }
 
-/// Lets the lender resume first. It could otherwise make the address space dumpable again after
-/// the borrower has changed its user.
-pub(crate) fn let_lender_run(incoming: &Incoming, member: &Member) {
+/// Completes a child after the commit. Its lender resumes first, which could otherwise make the
+/// address space dumpable again after the borrower has changed its user.
+pub(crate) fn release(current: &CurrentTask, incoming: &Incoming, member: &Member) {
+    if let Some(state) = member.memory().ok().and_then(|it| it.vfork) {
+        vfork::set_exit_signal(current, state.exit_signal);
+    }
     if let Some(lender) = lender(incoming, member) {
         lender.wait_until_it_runs();
     }
