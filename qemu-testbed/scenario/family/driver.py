@@ -165,7 +165,7 @@ class Driver:
             return None
         run, began = self.begin(False), time.monotonic()
         try:
-            family = generate(seed, run.call, self.options.skip_listed)
+            family = generate(seed, run.call)
         finally:
             self.finish(run)
         self.spent["plain runs"] += round((time.monotonic() - began) * 1000)
@@ -286,7 +286,6 @@ def main() -> None:
     add("--replay", action="append", default=[], metavar="CALLS", help="separated by semicolons")
     add("--replay-file", dest="replay", action="extend", type=replays, help="several such lists")
     add("--complete", action="store_true", help="fail unless each rare case has occurred")
-    add("--skip-listed", action="store_true", help="avoid the differences that the manual lists")
     add("--seconds", type=float, default=900, help="begin no seed or reduction after this time")
     add("--share", type=float, default=1, help="the part of that time in which seeds may begin")
     add("--lanes", type=int, default=4, help="how many families run at once")

@@ -26,8 +26,7 @@ class Holdings:
 
 
 class Family:
-    def __init__(self, seed: int, call: Callable[[str], str], skips_listed: bool) -> None:
-        self.skips_listed = skips_listed
+    def __init__(self, seed: int, call: Callable[[str], str]) -> None:
         self.dice, self.call, self.count, self.names = random.Random(seed), call, 0, 0
         self.calls: list[tuple[str, str]] = []
         self.members = {"p0": Holdings("")}
@@ -47,26 +46,7 @@ class Family:
         self.names += 1
         return f"{letter}{self.names}"
 
-    def is_listed(self, who: str, words: str) -> bool:
-        """Whether docs/reference/differences.md lists the call as one that can differ."""
-        match words.split():
-            case ["vfork", _, "send", _, fd]:
-                return self.kind.get(fd) not in FILES
-            case ["vfork", _, call, *_]:
-                return call in ("flock", "memfd", "priority", "pty", "semget")
-            case ["setpgid", target, _]:
-                return target not in ("0", who)
-            case ["killpg", group, _]:
-                return group != "0"
-        return "PR_SET_CHILD_SUBREAPER" in words
-
     def do(self, who: str, words: str) -> str:
-        if self.skips_listed and self.is_listed(who, words):
-            if not words.startswith("vfork"):
-                return VOID
-            _, child, call = words.split(maxsplit=2)
-            self.do(who, call)
-            words = f"vfork {child} close f0"
         result = self.call(f"{who} {words}")
         assert HUNG not in result and (result != DIED or words.startswith("exit")), self.calls
         if result != VOID:
@@ -299,7 +279,6 @@ class Family:
             self.use(sender, fd)
         if self.chance(100 * early if is_first else 30):
             self.do(sender, f"leave {self.pick('node2', 'node3')}")
-        # The child of vfork cannot be taken home, so its message is always sent from where it is.
         send = f"send {near} {fd}"
         self.bear(sender, send) if self.chance(20) else self.do(sender, send)
         if self.chance(40):
@@ -455,8 +434,8 @@ class Family:
         self.dice.choices([it for _, it in actions], [weight for weight, _ in actions])[0]()
 
 
-def generate(seed: int, call: Callable[[str], str], skips_listed: bool) -> Family:
-    family = Family(seed, call, skips_listed)
+def generate(seed: int, call: Callable[[str], str]) -> Family:
+    family = Family(seed, call)
     family.bear("p0")
     family.move("p1", 20, "node2")
     for _ in range(family.pick(1, 2)):

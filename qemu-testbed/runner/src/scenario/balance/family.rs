@@ -17,10 +17,10 @@ const FEW: Range<u64> = 0..20;
 const PART: u64 = 100;
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("balance-family", |cluster| search(cluster, FEW, "--skip-listed")),
+    quick("balance-family", |cluster| search(cluster, FEW)),
     long("balance-families", |cluster| {
         let first = cluster.seed().saturating_sub(1) * PART;
-        search(cluster, first..first + PART, "")
+        search(cluster, first..first + PART)
     })
     .packaged(),
     long("balance-families-found", |cluster| {
@@ -29,8 +29,8 @@ pub(crate) const ALL: &[Scenario] = &[
     .packaged(),
 ];
 
-fn search(cluster: &Cluster, seeds: Range<u64>, options: &str) -> Result<()> {
-    drive(cluster, &format!("--seeds {}-{} --complete {options}", seeds.start, seeds.end - 1))
+fn search(cluster: &Cluster, seeds: Range<u64>) -> Result<()> {
+    drive(cluster, &format!("--seeds {}-{} --complete", seeds.start, seeds.end - 1))
 }
 
 fn drive(cluster: &Cluster, options: &str) -> Result<()> {
