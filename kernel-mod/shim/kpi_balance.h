@@ -96,7 +96,8 @@ s64 kapi_syscall_deferred(void *data, bool runs);
 #define KPI_HOLD_NEVER 0
 #define KPI_HOLD_FOR_PROXY 1
 #define KPI_HOLD_FOR_STAND_IN 2 /* also for a surrogate, or a process that is leaving */
-#define KPI_HOLD_ALWAYS 3
+#define KPI_HOLD_FOR_OTHER 3 /* for any task of another process */
+#define KPI_HOLD_ALWAYS 4
 #define KPI_PROXY_SAVED_GID 0xfffffffe
 
 struct kpi_syscall_watch {

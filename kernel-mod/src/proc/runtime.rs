@@ -5,6 +5,7 @@ mod outbox;
 pub(crate) mod pulse;
 pub(crate) mod residents;
 pub(crate) mod rpc;
+pub(crate) mod underway;
 pub(crate) mod watches;
 
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};

@@ -119,7 +119,8 @@ static bool missed_holds(u32 hold, pid_t id)
 	task = pid_task(find_vpid(id), PIDTYPE_PID);
 	if (!task || same_thread_group(task, current))
 		return false;
-	return __kgid_val(__task_cred(task)->sgid) == KPI_PROXY_SAVED_GID ||
+	return hold == KPI_HOLD_FOR_OTHER ||
+	       __kgid_val(__task_cred(task)->sgid) == KPI_PROXY_SAVED_GID ||
 	       (hold == KPI_HOLD_FOR_STAND_IN && holon_exit_is_watched(task));
 }
 

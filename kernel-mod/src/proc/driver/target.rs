@@ -15,7 +15,7 @@ use crate::{
         placement::listed,
         restore::incoming::{Incoming, Member, INCOMING},
         runtime::{
-            residents::{SPACES, WITHOUT_SURROGATE},
+            residents::{SETTLING, SPACES, WITHOUT_SURROGATE},
             rpc, Input, Runtime,
         },
         surrogate::{
@@ -135,6 +135,9 @@ fn register_process(
     if let Some(surrogate) = tables[&RECORDS].remove(process) {
         delegation::arrive(&surrogate);
         listed::count(&mut tables, &surrogate, None);
+    }
+    if incoming.surrogate_of(member).is_some() && !incoming.is_exec() {
+        tables[&SETTLING].insert(process, task.identity())?;
     }
     tables[&WITHOUT_SURROGATE].try_reserve(1)?;
     tables[&WITHOUT_SURROGATE].push(process);

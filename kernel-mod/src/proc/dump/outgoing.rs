@@ -8,7 +8,6 @@ use kapi::{
     alloc::shared,
     keyed::Keyed,
     lock_class,
-    module::ModuleRef,
     task::{relatives::Companion, Task},
     wait::Mode,
     Errno, Mutex, Result, SpinLock, WaitQueue,
@@ -26,7 +25,7 @@ use crate::{
     proc::{
         inspect::members,
         object::{fd::dump::Exported, stores},
-        runtime::{pulse::Pulse, Input},
+        runtime::{pulse::Pulse, underway::Underway, Input},
         surrogate::{departures::has_left, record::RECORDS},
         types::{
             cause::{Cause, ROOT},
@@ -130,7 +129,7 @@ pub(crate) struct Outgoing {
     control: SpinLock<Control>,
     wake: WaitQueue,
     _companions: Vec<Companion>,
-    _hold: ModuleRef,
+    _underway: Underway,
 }
 
 /// Whether an exec is placed, a running process tree migrates, or a job is saved.
@@ -193,7 +192,7 @@ impl Outgoing {
             control: SpinLock::new(lock_class!(c"holon-stopping"), Control::default())?,
             wake: WaitQueue::new()?,
             _companions: kept,
-            _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
+            _underway: Underway::new()?,
         })
     }
 

@@ -35,14 +35,17 @@ use crate::{
         events::{self, ProcessEvent},
     },
     proc::{
-        dump::outgoing::is_moving,
+        dump::outgoing::move_of,
         migrate::homeward::{
             self,
             recall::{self, Delay, Overdue},
             ReturnReason,
         },
-        runtime::rpc,
-        surrogate::record::is_surrogate,
+        runtime::{residents::SETTLING, rpc, underway::Underway},
+        surrogate::{
+            departures::has_left,
+            record::{is_surrogate, Role, RECORDS},
+        },
     },
 };
 
@@ -53,6 +56,8 @@ pub(super) fn watch(call: &Syscall) -> Option<syscall_guard::Watch> {
     let hold = match hold {
         Hold::Never => syscall_guard::HOLD_NEVER,
         Hold::ForProxy => syscall_guard::HOLD_FOR_PROXY,
+        // A move would lose what is done to any task that it has dumped, or is restoring.
+        Hold::ForStandIn if Underway::any() => syscall_guard::HOLD_FOR_OTHER,
         Hold::ForStandIn => syscall_guard::HOLD_FOR_STAND_IN,
         Hold::Always => syscall_guard::HOLD_ALWAYS,
     };
@@ -141,8 +146,12 @@ impl Recaller {
         let group = if group == 0 { pid } else { group };
         if pid != self.caller.pid.0 {
             let child = job::lock()?.jobs.find(self.other(pid)).map_err(|_| Errno::ESRCH)?;
-            let is_void = child.group() == group && !is_surrogate(&*job::lock()?, self.other(pid));
-            if is_void || child.attributes().is_fork == 0 || !child.parent()?.is_current() {
+            let record = job::lock()?[&RECORDS].get(self.other(pid)).cloned();
+            let is_settled = match record.filter(|it| it.role() == Role::Surrogate) {
+                Some(surrogate) => surrogate.has_executed,
+                None => child.group() == group && !is_arriving(self.other(pid))?,
+            };
+            if is_settled || !child.parent()?.is_current() {
                 return Ok(());
             }
             self.ask(Scope::THREAD, pid)?;
@@ -228,7 +237,17 @@ fn is_in_transit(id: GlobalPid, task: &Task) -> Result<bool> {
     let tables = job::lock()?;
     let pid = task.pid_in(&tables.jobs.get(id.job)?.ns).unsigned_abs();
     let process = GlobalPid::new(id.job.0, pid);
-    Ok(is_moving(&tables, process) || search::is_restoring(&tables, process))
+    let is_leaving = has_left(&tables, process)
+        || move_of(&tables, process).is_some_and(|it| task.is_in_tree_of(it.scope()));
+    drop(tables);
+    Ok(is_leaving || is_arriving(process)?)
+}
+
+fn is_arriving(process: GlobalPid) -> Result<bool> {
+    let tables = job::lock()?;
+    let is_it =
+        |id: &usize| tables.jobs.find(process).is_ok_and(|it| it.identity() == *id && !it.dead());
+    Ok(search::is_restoring(&tables, process) || tables[&SETTLING].get(process).is_some_and(is_it))
 }
 
 /// Trees that a call at home is waiting for.

@@ -14,7 +14,6 @@ use kapi::{
     fd::file_ref::FileRef,
     keyed::Keyed,
     lock_class,
-    module::ModuleRef,
     task::{
         current::CurrentTask,
         park::{self, AfterPark, Parked},
@@ -37,7 +36,7 @@ use crate::{
             fd::{dump::Exported, handle},
             group_stop,
         },
-        runtime::{self, pulse::Pulse, residents::WITHOUT_SURROGATE, Input},
+        runtime::{self, pulse::Pulse, residents::WITHOUT_SURROGATE, underway::Underway, Input},
         surrogate::{
             self,
             record::{Record, RECORDS},
@@ -111,7 +110,7 @@ pub(crate) struct Incoming {
     files: Mutex<Vec<Exported>>,
     state: SpinLock<State>,
     pulse: Pulse,
-    _hold: ModuleRef,
+    _underway: Underway,
 }
 
 /// The arguments of [`Incoming::new`].
@@ -151,7 +150,7 @@ impl Incoming {
             files: Mutex::new(lock_class!(c"holon-incoming-files"), Vec::new())?,
             state: SpinLock::new(lock_class!(c"holon-incoming"), state)?,
             pulse: Pulse::starting_now(),
-            _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
+            _underway: Underway::new()?,
         })
     }
 

@@ -42,6 +42,7 @@ use super::{
 use crate::job::{self, list::Relocation};
 use crate::proc::{
     object::{creds, fd, group_stop, stores, thread, timers, usage, xsave},
+    runtime::residents::SETTLING,
     surrogate::{delegation, signals},
     types::outcome::restore_failure,
 };
@@ -320,6 +321,7 @@ impl ParkedThread {
         incoming.disabled_rings.lock().drain(..).for_each(|it| it.enable_ring());
         if let Some(record) = surrogate {
             delegation::pass_on_pending(current, record);
+            let _ = job::lock().map(|mut tables| tables[&SETTLING].remove(record.process));
         }
         if member.process() == incoming.process {
             let seen = surrogate.map_or(stop, |record| record.state.lock().hidden_stop);

@@ -146,6 +146,9 @@ pub(crate) struct Record {
     pub(crate) task: Task,
     /// Body: the UID that owns its surrogate, as far as this node knows.
     pub(crate) user: u32,
+    /// Surrogate: its process had executed a program when it left. The task's own flag also counts
+    /// the restore helper.
+    pub(crate) has_executed: bool,
     pub(crate) state: SpinLock<State>,
     /// Surrogate: the saved attributes of the original process.
     pub(crate) saved: Mutex<Option<SavedAttributes>>,
@@ -190,6 +193,7 @@ impl Record {
         };
         shared(Self {
             process,
+            has_executed: task.attributes().is_fork == 0,
             task,
             user,
             state: SpinLock::new(lock_class!(c"holon-record"), state)?,
