@@ -18,14 +18,20 @@ class Server:
         self.pid = os.fork()
         if not self.pid:
             threading.Thread(target=signal.pause, daemon=True).start()
-            while line := os.read(requests, 999):
-                os.write(replies, repr(eval(line)).encode())
-            os._exit(0)
+            try:
+                while line := os.read(requests, 999):
+                    os.write(replies, repr(eval(line)).encode())
+            except OSError as error:
+                os.write(replies, repr(error).encode())
+            finally:
+                os._exit(0)
+        os.close(requests)
+        os.close(replies)
         self.thread = self.ask("threading.enumerate()[1].native_id")
 
     def ask(self, code: str) -> int:
         os.write(self.requests, code.encode())
-        return int(os.read(self.replies, 99))
+        return int(os.read(self.replies, 999))
 
     def end(self) -> None:
         os.killpg(self.pid, signal.SIGKILL)
