@@ -96,6 +96,8 @@ def signal_through_directory(it: Server, child: int, directory: int) -> bool:
         signal.pidfd_send_signal(directory, 0)
     except ProcessLookupError:
         return is_killed
+    finally:
+        os.close(directory)
     return False
 
 
