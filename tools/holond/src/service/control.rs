@@ -73,12 +73,14 @@ pub(super) fn set_mode(record: &mut JobRecord, mode: Mode, restarts: bool) -> bo
             Mode::Maintenance => false,
         };
     record.change_service(|it| {
+        // Its data may be converted while it rests. Release 0.3.0 has kept the fallback of a
+        // stopped service, so a start clears it too.
+        if !it.mode.is_active() || !mode.is_active() {
+            it.history.fallback = None;
+        }
         if it.mode != mode || restarts {
             it.forget_failures();
             (it.mode, it.health) = (mode, Health::Starting);
-        }
-        if mode == Mode::Maintenance {
-            it.history.fallback = None;
         }
         it.stays |= ends_run;
     });

@@ -245,6 +245,21 @@ fn settings_that_have_worked_or_came_from_run_are_not_rolled_back() {
 }
 
 #[test]
+fn a_service_that_has_rested_is_not_rolled_back() {
+    use Mode::{Active, Maintenance, Stopped};
+    for (from, to) in
+        [(Active, Stopped), (Active, Maintenance), (Stopped, Active), (Active, Active)]
+    {
+        let (jobs, _) = running(Policy::Always);
+        let mut record = update_to(&jobs, "/new", true);
+        record.change_service(|it| it.mode = from);
+        control::set_mode(&mut record, to, false);
+        let is_on_trial = record.service.expect("a service").history.fallback.is_some();
+        assert_eq!(is_on_trial, from == to, "from {from:?} to {to:?}");
+    }
+}
+
+#[test]
 fn a_rollback_takes_no_address_from_another_job() {
     let (jobs, old) = running(Policy::Always);
     update_to(&jobs, "/bad", true);
