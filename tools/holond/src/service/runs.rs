@@ -9,7 +9,7 @@ use crate::cluster::service::waits_for;
 use crate::host::{systemd, tasks};
 use crate::job::checks;
 use crate::job::lifecycle::start::{self, cant};
-use crate::job::lifecycle::{adopt, end, failure, oom};
+use crate::job::lifecycle::{adopt, end, exec, failure, oom};
 use crate::job::{stdio, Jobs};
 use crate::rpc::QUERY_TIME;
 use anyhow::{ensure, Context};
@@ -96,6 +96,9 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
     // If this fails, the processes are killed with their cgroup at the end.
     let send = |signal| drop(current().map(|_| end::signal(jobs, job, signal)));
     send(libc::SIGTERM);
+    if current().is_some() {
+        exec::hang_up(jobs, job);
+    }
     send(libc::SIGCONT);
     let has_processes = || jobs.inits.get(job).is_some_and(|init| !init.is_empty());
     while current().is_some() && has_processes() && began.elapsed() < limit {

@@ -5,10 +5,12 @@ use super::{end, loss};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
 use crate::host::{rights, tasks};
+use crate::init::proto::InitRequest;
 use crate::job::carried::STUB_OWNER;
 use crate::job::stdio::session::{self, Client, Purpose, Session};
 use crate::job::stdio::{self, Stdio};
 use crate::job::Jobs;
+use crate::rpc::QUERY_TIME;
 use holon_api::arg::Arg;
 use holon_api::request::RunSpec;
 use holon_api::rows::LossRow;
@@ -179,6 +181,19 @@ pub(crate) fn exited(jobs: &Arc<Jobs>, process: ProcessId, status: i32) {
         Some(command) => finish(jobs, command, process, status),
         None if table.starting > 0 => drop(table.early.insert(process, status)),
         None => {}
+    }
+}
+
+/// Hangs up on the commands in a run that is ending. An idle shell ignores `SIGTERM`, and the next
+/// run would wait for it.
+pub(crate) fn hang_up(jobs: &Jobs, job: u32) {
+    let Some(init) = jobs.inits.get(job) else { return };
+    let commands = Vec::from_iter(jobs.execs.table().running.keys().copied());
+    for ProcessId { pid, .. } in commands.into_iter().filter(|it| it.job == job) {
+        let request = InitRequest::Signal { pid: -pid.cast_signed(), signal: libc::SIGHUP };
+        if let Err(error) = init.call(&request, &[], jobs.node.time(QUERY_TIME)) {
+            log::warn!("job {job}: cannot hang up on process {pid}: {error:#}");
+        }
     }
 }
 

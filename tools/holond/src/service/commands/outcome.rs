@@ -6,6 +6,7 @@ use crate::cluster::service::{waits_for, Service, Verdict};
 use crate::job::Jobs;
 use crate::service::change::ask_until_stored;
 use crate::service::control::ControlService;
+use crate::service::runs;
 use crate::service::settings::Updated;
 use crossbeam_channel::Receiver;
 use holon_api::frame::Connection;
@@ -193,6 +194,7 @@ impl<'a> Waiter<'a> {
                 "see `clusterctl job logs {job}`; it is restarted until you correct it or run \
                  `clusterctl service stop {job}`"
             ))),
+            _ if runs::is_ending(record) => wait("its last run to end"),
             _ => match waits_for(&self.jobs.cluster.state(), record) {
                 // That would last until the user runs another command.
                 Some(other) if !other.mode.is_active() => {
