@@ -291,6 +291,9 @@ pub struct ServiceRow {
     /// Why its latest update was rolled back, if it was.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rolled_back: Option<String>,
+    /// The UID of the user who has started it, and to whom its name belongs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_by: Option<u32>,
 }
 
 /// Whether the paths are equal, or one is below the other.

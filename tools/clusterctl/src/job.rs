@@ -122,17 +122,19 @@ pub(crate) fn named(all: &[JobRow], name: &str, caller: u32) -> Result<u32, ApiE
     let what = format!("cannot find job {name}");
     let mut found: Vec<&JobRow> =
         all.iter().filter(|row| row.name.as_deref() == Some(name)).collect();
-    // Root starts services as other users, and its earlier attempts must not hide them.
-    if caller == 0 && found.iter().any(|row| row.service.is_some() && is_live(row)) {
-        found.retain(|row| is_live(row));
-    }
-    if found.iter().any(|row| row.uid == caller) {
+    // Root starts services as other users. Those can name them too, unless they have their own.
+    let owner = |row: &JobRow| row.service.as_ref().and_then(|it| it.started_by).unwrap_or(row.uid);
+    if found.iter().any(|row| owner(row) == caller) {
+        found.retain(|row| owner(row) == caller);
+    } else if found.iter().any(|row| row.uid == caller) {
         found.retain(|row| row.uid == caller);
+    } else if caller == 0 && found.iter().any(|row| row.service.is_some() && is_live(row)) {
+        found.retain(|row| is_live(row));
     }
     match found.iter().max_by_key(|row| (is_live(row), &row.started)) {
         None => Err(ApiError::new(Code::NotFound, what, "no job has this name")
             .fix("see `clusterctl job list --all`")),
-        Some(latest) if found.iter().any(|row| row.uid != latest.uid) => {
+        Some(latest) if found.iter().any(|row| owner(row) != owner(latest)) => {
             Err(ApiError::new(Code::Usage, what, "several users have a job with this name")
                 .fix(format!("use its number; see `clusterctl job list --all --name {name}`")))
         }
@@ -255,6 +257,7 @@ pub(crate) fn moved(it: &JobMoved) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holon_api::service::ServiceRow;
 
     #[test]
     fn a_name_means_the_callers_own_latest_job() {
@@ -280,5 +283,17 @@ mod tests {
         assert_eq!(find(&all, "other", 1000), Err(Code::NotFound));
         let twins = [row(5, 1000, "running"), row(6, 1000, "running")];
         assert_eq!(find(&twins, "sim", 1000), Err(Code::Usage));
+
+        let service = |job, uid, starter, state| {
+            let service = ServiceRow { started_by: Some(starter), ..ServiceRow::default() };
+            JobRow { service: Some(service), ..row(job, uid, state) }
+        };
+        let shops = [
+            service(7, 0, 0, "ended"),
+            service(8, 1000, 1000, "running"),
+            service(9, 65534, 0, "running"),
+        ];
+        assert_eq!([0, 1000, 65534].map(|uid| find(&shops, "sim", uid)), [Ok(9), Ok(8), Ok(9)]);
+        assert_eq!(find(&shops[..2], "sim", 0), Ok(7));
     }
 }

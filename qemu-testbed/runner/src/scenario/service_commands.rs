@@ -76,6 +76,7 @@ fn run(cluster: &mut Cluster) -> Result<()> {
     service(cluster, "remove db && rm db.toml db.env saved.toml")?;
 
     mistakes(cluster)?;
+    names_and_visitors(cluster)?;
     let list = cluster.json(1, "service list")?;
     ensure!(list["items"].as_array().is_some_and(Vec::is_empty), "services are left: {list}");
     Ok(())
@@ -135,4 +136,25 @@ fn mistakes(cluster: &Cluster) -> Result<()> {
     let forks = "apply forks --health-cmd false -- setsid --fork sleep 100000";
     fails(cluster, forks, 125, "foreground")?;
     service(cluster, "remove forks && rm app.sh").map(drop)
+}
+
+/// Root's service has the name of a user's, and an idle shell must not hold up its restart.
+fn names_and_visitors(cluster: &Cluster) -> Result<()> {
+    let apply = "apply shop --stop-timeout 1h -- sleep 100000";
+    let users = service(cluster, apply)?;
+    let as_nobody = apply.replace("shop", "shop --uid nobody");
+    let roots = cluster.sh(1, &format!("cd / && {SERVICE} {as_nobody}"))?;
+    let visit = "cd / && clusterctl job exec --cwd / shop -- \
+                 sh -c 'trap \"\" TERM; echo here; exec sleep 100000'";
+    cluster.sh(1, &format!("({visit}) </dev/null >/tmp/visit 2>&1 &"))?;
+    eventually("the visitor", SOON, || {
+        Ok(cluster.sh(1, "cat /tmp/visit")?.contains("here").then_some(()))
+    })?;
+    cluster.sh(1, &format!("{SERVICE} restart shop && rm /tmp/visit"))?;
+    for (job, restarts) in [(&roots, 1), (&users, 0)] {
+        let row = cluster.json(1, &format!("service show {job}"))?;
+        ensure!(row["restarts"] == restarts, "the wrong service was restarted: {row}");
+    }
+    cluster.sh(1, &format!("{SERVICE} remove shop"))?;
+    service(cluster, "remove shop").map(drop)
 }

@@ -108,6 +108,7 @@ impl Service {
             with: self.settings.with.clone(),
             apart: self.settings.apart.clone(),
             rolled_back: self.history.rolled_back().map(String::from),
+            started_by: Some(self.settings.started_by),
             ..ServiceRow::default()
         }
     }

@@ -101,11 +101,12 @@ fn of_service(
     let old = old.and_then(|it| serde_json::from_str(it).ok());
     let old = old.unwrap_or(Reported { home, runs, ..Reported::default() });
     let (mut new, mut finding) = (old, Finding::default());
-    let label = siting::label(record.job, record.name.as_deref());
+    let uid = service.settings.started_by;
+    let owner = if uid == 0 { String::new() } else { format!(" of UID {uid}") };
+    let label = siting::label(record.job, record.name.as_deref()) + &owner;
     let mut add = |event: EventRow, what: Option<String>| {
         let event = EventRow { job: Some(record.job), ..event };
-        let (uid, name) = (service.settings.started_by, record.name.as_deref());
-        let subject = name.map(|it| ("SERVICE", it));
+        let subject = record.name.as_deref().map(|it| ("SERVICE", it));
         let notice = |what| hook::notice(&event, uid, &format!("{label} {what}"), subject);
         finding.notices.extend(what.map(notice));
         finding.events.push(event);

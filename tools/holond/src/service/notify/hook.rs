@@ -3,6 +3,7 @@
 use anyhow::{ensure, Context, Result};
 use holon_api::rows::EventRow;
 use holon_cluster_state::notices::Notice;
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -53,13 +54,26 @@ pub(super) fn exists(path: &Path) -> Result<bool> {
     Ok(true)
 }
 
+/// A name is unique only among the services of one user, so the hook learns just those of root.
+/// The log has them all, as in release 0.3.0, and the lookup of a user could hold up its leader.
+fn variables_of(notice: &Notice) -> BTreeMap<String, String> {
+    let mut variables = notice.variables.clone();
+    if variables.contains_key("HOLON_JOB") {
+        variables.insert("HOLON_USER".into(), crate::host::users::user_name(notice.uid));
+    }
+    if notice.uid != 0 {
+        variables.remove("HOLON_SERVICE");
+    }
+    variables
+}
+
 /// Runs the hook. Its limit holds even if the daemon exits, and applies to its children too.
 pub(super) fn run(path: &Path, notice: &Notice, id: Option<u64>, limit: Duration) -> Result<()> {
     let (name, seconds) = (path.display(), limit.as_secs_f64());
     let mut command = Command::new("timeout");
     command.args(["--kill-after=5", &seconds.to_string()]).arg(path);
     command.env_clear().envs([("PATH", SEARCH_PATH), ("HOME", "/root")]);
-    command.envs(&notice.variables).envs(id.map(|it| ("HOLON_ID", it.to_string())));
+    command.envs(variables_of(notice)).envs(id.map(|it| ("HOLON_ID", it.to_string())));
     let status = command.current_dir("/").stdin(Stdio::null()).status();
     let status = status.with_context(|| format!("cannot run {name}"))?;
     ensure!(!TIMED_OUT.contains(&status.code()), "{name} was killed, or took over {seconds} s");
@@ -97,6 +111,15 @@ mod tests {
             assert!(seen.lines().any(|it| it.strip_prefix("HOLON_") == Some(line)), "{seen}");
         }
         assert!(!seen.contains("HOLON_TO") && !seen.contains("CARGO"), "{seen}");
+    }
+
+    #[test]
+    fn only_a_service_of_root_has_its_name_in_a_variable() {
+        let event = EventRow { job: Some(7), ..Default::default() };
+        let [root, other] =
+            [0, 65534].map(|uid| variables_of(&notice(&event, uid, "", Some(("SERVICE", "shop")))));
+        assert_eq!((&*root["HOLON_USER"], &*root["HOLON_SERVICE"]), ("root", "shop"));
+        assert!(other["HOLON_USER"] != "root" && !other.contains_key("HOLON_SERVICE"));
     }
 
     #[test]
