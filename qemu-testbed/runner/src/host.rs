@@ -1,5 +1,6 @@
 //! What the host must have, and its installation from the host's own distribution.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, Write};
 use std::path::Path;
 use std::process::Command;
@@ -21,9 +22,59 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("mount", "mount"),
 ];
 
+/// Those that the host tests run besides.
+const TEST_PROGRAMS: &[(&str, &str)] = &[
+    ("git", "git"),
+    ("cmake", "cmake"),
+    ("ninja", "ninja-build"),
+    ("/usr/bin/python3", "python3"),
+    ("gcc", "gcc"),
+    ("objdump", "binutils"),
+    ("mkfs.ext4", "e2fsprogs"),
+    ("losetup", "mount"),
+    ("ssh-keygen", "openssh-client"),
+];
+
 /// Files that are needed besides, and their packages.
 const FILES: &[(&str, &str)] =
     &[("/usr/share/keyrings/debian-archive-keyring.gpg", "debian-archive-keyring")];
+
+/// Work for which the host needs packages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// Building and running the guests.
+    Guests,
+    /// `cargo test --workspace`, which also makes Debian packages.
+    UnitTests,
+    /// Clippy on the module's crates, in which bindgen loads libclang.
+    ModuleLints,
+    /// shellcheck, and a virtual environment for ruff and mypy.
+    ScriptLints,
+    /// Listing the repository's files.
+    Git,
+    Lintian,
+}
+
+impl Need {
+    /// Its packages that the host lacks.
+    fn missing(self) -> Vec<&'static str> {
+        let unless = |is_present: bool, package| Vec::from_iter((!is_present).then_some(package));
+        let packing = holon_packages::source::HOST;
+        match self {
+            Self::Guests => lacking(&[PROGRAMS, FILES, packing]),
+            Self::UnitTests => lacking(&[TEST_PROGRAMS, packing]),
+            Self::ModuleLints => unless(has_library("libclang-"), "libclang1"),
+            Self::ScriptLints => {
+                let venv =
+                    process::output(Command::new("python3").args(["-c", "import ensurepip"]));
+                let shellcheck = unless(has_program("shellcheck"), "shellcheck");
+                [shellcheck, unless(venv.is_ok(), "python3-venv")].concat()
+            }
+            Self::Git => unless(has_program("git"), "git"),
+            Self::Lintian => unless(has_program("lintian"), "lintian"),
+        }
+    }
+}
 
 /// Whether the person at the terminal has to be asked before packages are installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,20 +121,18 @@ fn check_distribution(os_release: &str) -> Result<()> {
 
 /// Checks the host, and installs the packages that it lacks.
 pub(crate) fn prepare(consent: Consent) -> Result<()> {
-    check()?;
-    provide(missing, consent)
+    prepare_for(&[Need::Guests], consent)
 }
 
-/// Installs a package that only one check needs, unless `is_present` finds it.
-pub(crate) fn require(
-    package: &'static str,
-    is_present: impl Fn() -> bool,
-    consent: Consent,
-) -> Result<()> {
-    provide(|| if is_present() { Vec::new() } else { vec![package] }, consent)
-}
-
-fn provide(missing: impl Fn() -> Vec<&'static str>, consent: Consent) -> Result<()> {
+/// Installs all that the host lacks for this work, after a single question.
+pub(crate) fn prepare_for(needs: &[Need], consent: Consent) -> Result<()> {
+    if needs.contains(&Need::Guests) {
+        check()?;
+    }
+    let missing = || {
+        let packages = BTreeSet::from_iter(needs.iter().flat_map(|need| need.missing()));
+        Vec::from_iter(packages)
+    };
     let needed = missing();
     if needed.is_empty() {
         return Ok(());
@@ -112,14 +161,13 @@ fn install(missing: &[&str], consent: Consent) -> Result<()> {
     })
 }
 
-fn missing() -> Vec<&'static str> {
-    let programs = PROGRAMS.iter().filter(|(program, _)| !has_program(program));
-    let files = FILES.iter().chain(holon_packages::source::HOST);
-    let files = files.filter(|(file, _)| !Path::new(file).exists());
-    programs.chain(files).map(|(_, package)| *package).collect()
+/// The packages of those programs and files that do not exist.
+fn lacking(lists: &[&[(&str, &'static str)]]) -> Vec<&'static str> {
+    let all = lists.iter().copied().flatten();
+    all.filter(|(name, _)| !has_program(name)).map(|(_, package)| *package).collect()
 }
 
-/// Whether a program is on the path.
+/// Whether a program is on the path. An absolute name stands for itself.
 pub(crate) fn has_program(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path)
@@ -128,7 +176,7 @@ pub(crate) fn has_program(name: &str) -> bool {
 }
 
 /// Whether the dynamic linker knows a library whose name is `prefix` followed by a version number.
-pub(crate) fn has_library(prefix: &str) -> bool {
+fn has_library(prefix: &str) -> bool {
     let known = process::output(Command::new("/sbin/ldconfig").arg("-p")).unwrap_or_default();
     let mut rests = known.lines().filter_map(|line| line.trim_start().strip_prefix(prefix));
     rests.any(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
@@ -177,6 +225,12 @@ mod tests {
         assert!(check_distribution("").is_err());
         let error = check_distribution("ID=fedora\nVERSION_ID=13\nPRETTY_NAME=\"Fedora 13\"\n");
         assert!(error.expect_err("refused").to_string().contains("runs Fedora 13"));
+    }
+
+    #[test]
+    fn programs_are_found_on_the_path_and_files_by_their_name() {
+        let list = [("sh", "a"), ("no-such-program", "b"), ("/bin/sh", "c"), ("/no/sh", "d")];
+        assert_eq!(lacking(&[&list]), ["b", "d"]);
     }
 
     /// Simulates installations against a package database in a temporary directory.

@@ -1,15 +1,14 @@
 //! The checks that need no guest: formatting, lints, layering, unit tests and simulations.
 
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::{ensure, Context, Result};
 
 use super::results::Record;
 use super::{lintian, scripts, Tally};
-use crate::host::{self, Consent};
+use crate::host::{self, Consent, Need};
 use crate::place;
 use crate::process;
 
@@ -17,27 +16,52 @@ use crate::process;
 pub(super) const NAMES: &[&str] =
     &["format", "lint", "lint-module", "scripts", "tidy", "unit", "lintian"];
 
-/// The packages whose programs the tests of the directory transfer run.
-const TEST_PROGRAMS: [(&str, &str); 5] = [
-    ("git", "/usr/bin/git"),
-    ("make", "/usr/bin/make"),
-    ("cmake", "/usr/bin/cmake"),
-    ("ninja-build", "/usr/bin/ninja"),
-    ("python3", "/usr/bin/python3"),
-];
-
 /// Cargo's arguments for `lint` and `unit`.
 pub(super) const LINT: &[&str] =
     &["clippy", "--quiet", "--workspace", "--all-targets", "--", "-D", "warnings"];
 pub(super) const UNIT: &[&str] = &["test", "--workspace", "--no-fail-fast"];
 
+/// What a check needs on the host: packages, and a component of rustup with its subcommand.
+fn needs(check: &str) -> (&'static [Need], Option<(&'static str, &'static str)>) {
+    const CLIPPY: Option<(&str, &str)> = Some(("clippy", "clippy"));
+    match check {
+        "format" => (&[], Some(("rustfmt", "fmt"))),
+        "lint" => (&[], CLIPPY),
+        "lint-module" => (&[Need::ModuleLints], CLIPPY),
+        "scripts" => (&[Need::ScriptLints, Need::Git], None),
+        "tidy" => (&[Need::Git], None),
+        "unit" => (&[Need::UnitTests], None),
+        "lintian" => (&[Need::Guests, Need::Lintian], None),
+        _ => (&[], None),
+    }
+}
+
+/// Installs or names all that the host lacks for a run, so that none fails for that reason after
+/// minutes of compiling.
+pub(super) fn prepare(pending: &[&str], has_guests: bool, consent: Consent) -> Result<()> {
+    let mut all = Vec::from_iter(has_guests.then_some(Need::Guests));
+    all.extend(pending.iter().flat_map(|check| needs(check).0));
+    host::prepare_for(&all, consent)?;
+    let lacks = |(_, subcommand): &(&str, &str)| {
+        let mut cargo = Command::new("cargo");
+        process::output(cargo.current_dir(place::repo()).args([subcommand, "--version"])).is_err()
+    };
+    let components = pending.iter().filter_map(|check| needs(check).1);
+    let mut missing = Vec::from_iter(components.filter(lacks).map(|(component, _)| component));
+    missing.dedup();
+    ensure!(
+        missing.is_empty(),
+        "the Rust toolchain is incomplete; run `rustup component add {}`",
+        missing.join(" ")
+    );
+    if pending.contains(&"scripts") {
+        scripts::python_tools()?;
+    }
+    Ok(())
+}
+
 /// Runs the selected checks that have no result yet. `option` is one more for `cargo test`.
-pub(super) fn run(
-    tally: &mut Tally,
-    selected: &[&str],
-    option: Option<&str>,
-    consent: Consent,
-) -> Result<()> {
+pub(super) fn run(tally: &mut Tally, selected: &[&str], option: Option<&str>) -> Result<()> {
     for name in NAMES {
         if !selected.contains(name) || !tally.is_pending(name, None) {
             continue;
@@ -50,11 +74,11 @@ pub(super) fn run(
         match *name {
             "format" => tally.note(name, None, started, cargo(&["fmt", "--all", "--check"]))?,
             "lint" => tally.note(name, None, started, cargo(LINT))?,
-            "lint-module" => tally.note(name, None, started, lint_module(consent))?,
-            "scripts" => tally.note(name, None, started, scripts::lint(consent))?,
+            "lint-module" => tally.note(name, None, started, lint_module())?,
+            "scripts" => tally.note(name, None, started, scripts::lint())?,
             "tidy" => tally.note(name, None, started, tidy())?,
-            "lintian" => tally.note(name, None, started, lintian::check(consent))?,
-            _ => tally.add(unit(option, consent)?)?,
+            "lintian" => tally.note(name, None, started, lintian::check())?,
+            _ => tally.add(unit(option)?)?,
         }
         tally.save()?;
     }
@@ -68,8 +92,7 @@ fn tidy() -> Result<()> {
 
 /// The module's crates are a workspace of their own. Clippy does not link, so the host's target and
 /// toolchain will do; only bindgen needs libclang.
-fn lint_module(consent: Consent) -> Result<()> {
-    host::require("libclang1", || host::has_library("libclang-"), consent)?;
+fn lint_module() -> Result<()> {
     let mut command = Command::new("cargo");
     // The crates use unstable features, and only the release profile has `panic = "abort"`.
     command.current_dir(place::repo().join("kernel-mod")).env("RUSTC_BOOTSTRAP", "1");
@@ -82,16 +105,8 @@ fn cargo(args: &[&str]) -> Result<()> {
     process::run(Command::new("cargo").current_dir(place::repo()).args(args))
 }
 
-/// Installs the programs that `unit` needs.
-pub(super) fn prepare_unit(consent: Consent) -> Result<()> {
-    TEST_PROGRAMS.into_iter().try_for_each(|(package, program)| {
-        host::require(package, || Path::new(program).exists(), consent)
-    })
-}
-
 /// Runs the workspace's tests, each of which counts as one case.
-fn unit(option: Option<&str>, consent: Consent) -> Result<Record> {
-    prepare_unit(consent)?;
+fn unit(option: Option<&str>) -> Result<Record> {
     let started = Instant::now();
     let mut command = Command::new("cargo");
     command.current_dir(place::repo()).args(UNIT).args(option);
@@ -124,6 +139,13 @@ fn passes(line: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_check_says_what_it_needs() {
+        for name in NAMES {
+            assert_ne!(needs(name), (&[][..], None), "{name}");
+        }
+    }
 
     #[test]
     fn reads_summaries() {

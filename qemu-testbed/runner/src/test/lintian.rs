@@ -4,13 +4,10 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::host::{self, Consent};
 use crate::{build, process};
 
 /// Builds the packages, and fails if lintian finds an error. It also prints the warnings.
-pub(super) fn check(consent: Consent) -> Result<()> {
-    host::prepare(consent)?;
-    host::require("lintian", || host::has_program("lintian"), consent)?;
+pub(super) fn check() -> Result<()> {
     let packages = build::for_users()?;
     // The configuration of the host's user could hide errors.
     let options = ["--no-cfg", "--allow-root", "--fail-on", "error"];

@@ -26,7 +26,7 @@ use tally::{History, Tally, Verdict};
 
 use crate::build;
 use crate::cli;
-use crate::host::{self, Consent};
+use crate::host::Consent;
 use crate::support::soak;
 use crate::{image, ui};
 
@@ -41,22 +41,19 @@ pub(crate) fn run(dir: &Path, args: &cli::Test, consent: Consent) -> Result<Exit
     let mut tally = tally(args, &names)?;
     let plan = guests::Plan::new(args, &names, &tally)?;
     let needs_guests = !plan.is_empty();
-    if needs_guests {
-        host::prepare(consent)?;
-    }
+    let is_pending = |name: &&str| names.contains(name) && tally.is_pending(name, None);
+    let pending = Vec::from_iter(checks::NAMES.iter().copied().filter(is_pending));
+    checks::prepare(&pending, needs_guests, consent)?;
     // A run that may stop before its last scenario must not put any check behind them.
     let may_stop = args.resumes() || args.budget.is_some() || args.keep || args.reuse;
     let overlaps = needs_guests && names.contains(&"unit") && !may_stop;
     let (late, early): (Vec<_>, Vec<_>) =
         names.iter().copied().partition(|name| overlaps && ahead::CHECKS.contains(name));
-    if overlaps {
-        checks::prepare_unit(consent)?;
-    }
     // Host checks run meanwhile: the image and the module each keep one CPU busy for minutes.
     let ahead = thread::scope(|scope| {
         let build = || build::with_template(consent, Some(guests::SIZE.shape())).map(drop);
         let building = needs_guests.then(|| scope.spawn(build));
-        checks::run(&mut tally, &early, None, consent)?;
+        checks::run(&mut tally, &early, None)?;
         let built = building.map_or(Ok(Ok(())), thread::ScopedJoinHandle::join);
         built.unwrap_or_else(|_| bail!("the thread that builds the guests' packages panicked"))?;
         overlaps.then(Ahead::start).transpose()
@@ -64,7 +61,7 @@ pub(crate) fn run(dir: &Path, args: &cli::Test, consent: Consent) -> Result<Exit
     plan.run(dir, &mut tally)?;
     if let Some(mut ahead) = ahead {
         let replay = ahead.finish()?;
-        checks::run(&mut tally, &late, Some(&replay), consent)?;
+        checks::run(&mut tally, &late, Some(&replay))?;
     }
     if args.save_durations {
         shards::save_durations(tally.records(), &select::full_set())?;

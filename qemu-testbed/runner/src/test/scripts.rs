@@ -9,7 +9,6 @@ use std::process::Command;
 
 use anyhow::{ensure, Context, Result};
 
-use crate::host::{self, Consent};
 use crate::place::{self, Key};
 use crate::process;
 use crate::ui::Step;
@@ -25,8 +24,8 @@ enum Language {
     Shell,
 }
 
-/// Runs all three tools, and installs those that are missing.
-pub(super) fn lint(consent: Consent) -> Result<()> {
+/// Runs all three tools.
+pub(super) fn lint() -> Result<()> {
     let repo = place::repo();
     let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
     let files = process::output(Command::new("git").current_dir(&repo).args(list))?;
@@ -45,11 +44,10 @@ pub(super) fn lint(consent: Consent) -> Result<()> {
         Ok(())
     };
     if !shell.is_empty() {
-        host::require("shellcheck", || host::has_program("shellcheck"), consent)?;
         run(Path::new("shellcheck"), &["--external-sources"], &shell)?;
     }
     if !python.is_empty() {
-        let tools = python_tools(consent)?;
+        let tools = python_tools()?;
         run(&tools.join("ruff"), &["check", "--quiet"], &python)?;
         // Scripts import their neighbours, and two directories may use the same module name.
         let mut by_directory: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -94,15 +92,13 @@ fn language(path: &str, content: &[u8]) -> Option<Language> {
 }
 
 /// The directory with ruff and mypy, a virtual environment in the cache.
-fn python_tools(consent: Consent) -> Result<PathBuf> {
+pub(super) fn python_tools() -> Result<PathBuf> {
     let requirements = place::repo().join(REQUIREMENTS);
     let name = format!("linters-{}", Key::default().add(fs::read(&requirements)?).finish());
     let (dir, _lock) = (place::cache()?.join(&name), place::lock(&name)?);
     // A virtual environment cannot be renamed into place, so a file marks it as complete.
     let complete = dir.join("complete");
     if !complete.exists() {
-        let python = |args: &[&str]| process::output(Command::new("python3").args(args));
-        host::require("python3-venv", || python(&["-c", "import ensurepip"]).is_ok(), consent)?;
         let step = Step::start("install ruff and mypy (once)");
         process::output(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&dir))?;
         let mut pip = Command::new(dir.join("bin/pip"));
