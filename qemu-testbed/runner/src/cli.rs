@@ -236,7 +236,7 @@ impl Test {
 pub(crate) struct Record {
     /// File to write [default: docs/drain.svg in the repository]
     pub file: Option<PathBuf>,
-    /// Install the packages of the last build instead of building
+    /// Install the packages of the last `build` or `test` instead of building
     #[arg(long)]
     pub no_build: bool,
     /// Install missing host packages without asking

@@ -33,6 +33,7 @@ use anyhow::{bail, Result};
 use clap::Parser;
 
 use build::tools::{self, Profile};
+use build::Purpose;
 use cli::{Cli, Command, Files, NodeName};
 use holon_switch as switch;
 use host::Consent;
@@ -173,6 +174,7 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
         (false, true) => Payload::LastBuild,
         (false, false) => Payload::Holon,
     };
+    build::choose(if args.no_build { build::last_purpose() } else { Purpose::Trial });
     note_files(args.files);
     if args.yes {
         host::prepare(Consent::Given)?;

@@ -4,18 +4,22 @@
 mod module;
 mod packages;
 mod programs;
+mod purposes;
 pub(crate) mod released;
 pub(crate) mod tools;
 
 use std::fs::File;
 use std::path::PathBuf;
 use std::thread;
+use std::time::SystemTime;
 
 use anyhow::{anyhow, Context, Result};
 use holon_packages::contents;
 pub(crate) use module::prefer_incremental;
 use module::Variant;
 pub(crate) use programs::{compiler, counter_plugin};
+pub(crate) use purposes::{choose, last_purpose, Purpose};
+use purposes::{guest_dir, purpose};
 
 use crate::host::{self, Consent};
 use crate::image::disk::{self, Image};
@@ -46,7 +50,10 @@ pub(crate) fn with_template(
         anyhow::Ok((image, module, join(programs)?))
     })?;
     let guest = packages::of_guest(&module, &image.root.kernel, &programs);
-    packages::pack(&guest, &guest_dir())?;
+    let dir = guest_dir(purpose());
+    packages::pack(&guest, &dir)?;
+    // It is the last build even if nothing had to be packed.
+    File::open(dir)?.set_modified(SystemTime::now())?;
     Ok((image, last()?))
 }
 
@@ -60,7 +67,7 @@ fn lock() -> Result<File> {
 pub(crate) fn for_users() -> Result<Vec<PathBuf>> {
     let _lock = lock()?;
     let objects = module::objects(&root::ensure()?)?;
-    let source = contents::for_users(&place::repo(), &tools::build()?.tools, &objects)?;
+    let source = contents::for_users(&place::repo(), &tools::build(purpose())?.tools, &objects)?;
     packages::pack(&source, &packages_dir().join("users"))
 }
 
@@ -70,11 +77,11 @@ fn join<T>(thread: thread::ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
 
 /// What the host's own compilers make: packs the tools, and gives the programs for scenarios.
 fn host_side() -> Result<Vec<(String, PathBuf)>> {
-    let built = tools::build()?;
+    let built = tools::build(purpose())?;
     let mut programs = thread::scope(|scope| {
-        let programs = scope.spawn(programs::build);
+        let programs = (purpose() == Purpose::Tests).then(|| scope.spawn(programs::build));
         packages::pack(&packages::of_tools(&built.tools), &packages_dir().join(TOOLS))?;
-        join(programs)
+        programs.map_or(Ok(Vec::new()), join)
     })?;
     programs.extend(built.tests);
     Ok(programs)
@@ -106,7 +113,7 @@ fn for_kernel(kernel: Kernel, variant: Variant) -> Result<(Image, PathBuf)> {
 /// The packages of the last build, as they are.
 pub(crate) fn last() -> Result<Vec<PathBuf>> {
     let mut packages = Vec::new();
-    for dir in [packages_dir().join(TOOLS), guest_dir()] {
+    for dir in [packages_dir().join(TOOLS), guest_dir(purpose())] {
         packages.extend(packages::in_folder(&dir).with_context(|| dir.display().to_string())?);
     }
     Ok(packages)
@@ -114,12 +121,6 @@ pub(crate) fn last() -> Result<Vec<PathBuf>> {
 
 /// The directory of the packages that users get.
 const TOOLS: &str = "tools";
-
-/// The directory of the module and the test programs. Each kernel has its own, so that a build for
-/// one does not delete the packages that a run on another is about to install.
-fn guest_dir() -> PathBuf {
-    packages_dir().join(format!("guest-{}", crate::image::kernel().word()))
-}
 
 fn packages_dir() -> PathBuf {
     place::repo().join("target/guest-packages")

@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 use anyhow::Result;
 use holon_packages::programs::{self, Program};
 
+use super::Purpose;
 use crate::place;
 use crate::ui::Step;
 
@@ -39,11 +40,12 @@ pub(crate) struct Built {
     pub tests: Vec<Program>,
 }
 
-/// Builds all of them with the features of the whole workspace, which the unit tests use too.
-pub(crate) fn build() -> Result<Built> {
+/// Builds them with the features of the whole workspace, which the unit tests use too.
+pub(crate) fn build(purpose: Purpose) -> Result<Built> {
     let step = Step::start("build the tools");
     let mut args = vec!["--workspace"];
-    args.extend(TOOLS.iter().chain(TESTS).flat_map(|name| ["--bin", name]));
+    let tests = if purpose == Purpose::Tests { TESTS } else { &[] };
+    args.extend(TOOLS.iter().chain(tests).flat_map(|name| ["--bin", name]));
     if *PROFILE.get_or_init(Profile::default) == Profile::Shipped {
         args.push("--release");
     }
