@@ -9,6 +9,7 @@ use std::time::SystemTime;
 
 use anyhow::{bail, ensure, Context, Result};
 
+use super::{purpose, Purpose};
 use crate::host;
 use crate::image::root::Root;
 use crate::place::{self, Key};
@@ -40,9 +41,10 @@ pub(crate) fn prefer_incremental() {
     INCREMENTAL.store(true, Ordering::Relaxed);
 }
 
-/// The cargo profile in `kernel-mod/Cargo.toml`.
+/// The cargo profile in `kernel-mod/Cargo.toml`. LTO and the checks of the stack frames, which only
+/// `release` has, can use just one CPU.
 fn profile() -> &'static str {
-    match INCREMENTAL.load(Ordering::Relaxed) {
+    match INCREMENTAL.load(Ordering::Relaxed) || purpose() == Purpose::Trial {
         true => "incremental",
         false => "release",
     }

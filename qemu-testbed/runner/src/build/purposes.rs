@@ -11,7 +11,7 @@ pub(crate) enum Purpose {
     /// Scenarios, benchmarks and the demo, which run test programs in the guests.
     #[default]
     Tests,
-    /// A cluster that a person is waiting for. It gets only Holon.
+    /// A cluster that a person is waiting for. It gets only Holon, with a module without LTO.
     Trial,
 }
 
