@@ -27,7 +27,7 @@ pub(crate) struct Cli {
     /// Use a guest image that has the servers and runtimes which long scenarios would unpack
     #[arg(long, global = true, env = "HOLON_TESTBED_PRELOAD")]
     pub preload: bool,
-    /// Compile the module incrementally and without LTO, as `up`, `reload` and `test --reuse` do
+    /// Compile daemon and module incrementally and without LTO, as `reload` and `test --reuse` do
     #[arg(long, global = true, env = "HOLON_TESTBED_INCREMENTAL")]
     pub incremental: bool,
     /// Imitate fast guests: wait before each step, and turn off their periodic writeback

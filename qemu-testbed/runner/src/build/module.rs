@@ -35,16 +35,20 @@ const OBJECT: &str = "holon_rust-16.o";
 
 static INCREMENTAL: AtomicBool = AtomicBool::new(false);
 
-/// Makes this process compile the module's Rust code incrementally and without LTO. That is much
-/// faster after an edit, but inlining and stack frames differ from those of the shipped module.
+/// Makes this process compile the daemon and the module incrementally, and the module without LTO.
+/// That is much faster after an edit, but inlining and stack frames differ from the shipped ones.
 pub(crate) fn prefer_incremental() {
     INCREMENTAL.store(true, Ordering::Relaxed);
+}
+
+pub(super) fn is_incremental() -> bool {
+    INCREMENTAL.load(Ordering::Relaxed)
 }
 
 /// The cargo profile in `kernel-mod/Cargo.toml`. LTO and the checks of the stack frames, which only
 /// `release` has, can use just one CPU.
 fn profile() -> &'static str {
-    match INCREMENTAL.load(Ordering::Relaxed) || purpose() == Purpose::Trial {
+    match is_incremental() || purpose() == Purpose::Trial {
         true => "incremental",
         false => "release",
     }

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use anyhow::Result;
 use holon_packages::programs::{self, Program};
 
-use super::Purpose;
+use super::{module, Purpose};
 use crate::place;
 use crate::ui::Step;
 
@@ -13,6 +13,10 @@ use crate::ui::Step;
 const TOOLS: &[&str] = &["clusterctl", "holond", "holon-restore"];
 /// The programs that test the module from inside a guest.
 const TESTS: &[&str] = &["holon-attack", "holon-devtest", "holon-filetest"];
+
+/// Saving the incremental state slows a first build down. The daemon is by far the largest crate,
+/// and the others would be compiled twice, because the testbed or the unit tests share them.
+const NO_STATE: &str = "--config=profile.dev.package.holond.incremental=false";
 
 /// How the tools are compiled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,6 +52,8 @@ pub(crate) fn build(purpose: Purpose) -> Result<Built> {
     args.extend(TOOLS.iter().chain(tests).flat_map(|name| ["--bin", name]));
     if *PROFILE.get_or_init(Profile::default) == Profile::Shipped {
         args.push("--release");
+    } else if !module::is_incremental() {
+        args.push(NO_STATE);
     }
     let mut all = programs::build(&place::repo(), &[], &args)?;
     // Cargo reports them in any order, and the order is part of the key of their packages.
