@@ -25,8 +25,10 @@ pub(crate) struct Cli {
     #[arg(long, global = true, env = "HOLON_TESTBED_HARDWARE", conflicts_with = "kernel")]
     pub hardware: bool,
     /// Use a guest image that has the servers and runtimes which long scenarios would unpack
-    #[arg(long, global = true, env = "HOLON_TESTBED_PRELOAD")]
-    pub preload: bool,
+    /// [default: true for `test --all`]
+    #[arg(long, global = true, env = "HOLON_TESTBED_PRELOAD", value_name = "BOOL")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    preload: Option<bool>,
     /// Compile daemon and module incrementally and without LTO, as `reload` and `test --reuse` do
     #[arg(long, global = true, env = "HOLON_TESTBED_INCREMENTAL")]
     pub incremental: bool,
@@ -37,6 +39,14 @@ pub(crate) struct Cli {
     /// The command to run
     #[command(subcommand)]
     pub command: Command,
+}
+
+impl Cli {
+    /// Whether the guests have the large packages. The full set starts dozens of clusters, each of
+    /// which would unpack them again.
+    pub(crate) fn preloads(&self) -> bool {
+        self.preload.unwrap_or(matches!(&self.command, Command::Test(test) if test.all))
+    }
 }
 
 /// All commands.
@@ -415,13 +425,24 @@ fn probability(text: &str) -> Result<f64, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
+    use clap::{CommandFactory, FromArgMatches};
 
     use super::*;
 
     #[test]
     fn the_command_line_is_sound() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn the_full_set_preloads_unless_it_is_told_not_to() {
+        let preloads = |line: &str| {
+            let matches = Cli::command().mut_arg("preload", |it| it.env(None));
+            let matches = matches.get_matches_from(line.split(' '));
+            Cli::from_arg_matches(&matches).expect("valid").preloads()
+        };
+        assert!(preloads("x test --all") && preloads("x test --preload drain"));
+        assert!(!preloads("x test") && !preloads("x test --all --preload=false"));
     }
 
     #[test]

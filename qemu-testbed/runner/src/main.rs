@@ -57,10 +57,10 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {
+    image::choose_preload(cli.preloads());
     let dir = cli.dir.unwrap_or_else(place::default_instance);
     let kernel = if cli.hardware { image::Kernel::Hardware } else { cli.kernel };
     image::choose(kernel);
-    image::choose_preload(cli.preload);
     if cli.incremental {
         build::prefer_incremental();
     }

@@ -18,13 +18,18 @@ const REMOVE_COMPILERS: &str = "cd /usr && rm -rf src include libexec/gcc share/
     bin/{cargo,rust*,perf,*lto-dump*} lib/{gcc,rustlib,udev/hwdb*,python3/dist-packages/perf*} \
     lib/x86_64-linux-gnu/{libLLVM*,libclang*,librustc*,libz3*,lib?san*,*.a,perl} && sync";
 
+/// The same holds for the largest of the packages that `--preload` adds.
+const REMOVE_PRELOADED: &str = "cd /usr && rm -rf lib/{jvm,postgresql,git-core} \
+    bin/{caddy,cmake,cpack,ctest,vim*} share/{cmake*,nodejs,postgresql,vim} \
+    lib/x86_64-linux-gnu/libnode*";
+
 pub(crate) fn prepare() -> Result<()> {
     testing::ensure().map(drop)
 }
 
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let step = Step::start("boot Debian testing on node2");
-    let removal = cluster.begin(1, REMOVE_COMPILERS)?;
+    let removal = cluster.begin(1, &format!("{REMOVE_PRELOADED} && {REMOVE_COMPILERS}"))?;
     cluster.kill(TESTING)?;
     ready::with_disk(cluster.instance(), TESTING, &testing::ensure()?, &build::last()?)?;
     (1..=cluster.len()).try_for_each(|node| cluster.sees_up(node, cluster.len()))?;
