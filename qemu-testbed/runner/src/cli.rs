@@ -211,7 +211,8 @@ pub(crate) struct Test {
     /// Run tests again even if they have a result; their earlier failures still count
     #[arg(long)]
     pub rerun: bool,
-    /// Boot the guests without slab debugging and KFENCE, as `up`, `demo` and `bench` do
+    /// Boot all guests without slab debugging and KFENCE [default: the quick set, the scenarios
+    /// about memory and bad input, and all with --soak have them]
     #[arg(long)]
     pub no_slab_debug: bool,
     /// Start no further test after this many minutes

@@ -167,7 +167,7 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
             .map(|it| (it.node.0, &*it.model.clone().leak()))
             .collect::<Vec<_>>()
             .leak(),
-        is_counted: false,
+        ..Size::USUAL
     };
     let payload = match (args.bare, args.no_build) {
         (true, _) => Payload::Bare,

@@ -43,8 +43,10 @@ pub(crate) fn with_template(
     let (image, module, programs) = thread::scope(|scope| {
         let programs = scope.spawn(host_side);
         let image = disk::ensure()?;
-        let booted = image.clone();
-        let boot = shape.map(|shape| scope.spawn(move || template::plain(&booted, shape)));
+        let boot = shape.map(|shape| {
+            let booted = Image { slab_debug: shape.has_slab_debug, ..image.clone() };
+            scope.spawn(move || template::plain(&booted, shape))
+        });
         let module = module::build(&image.root, Variant::Shipped)?;
         boot.map(join).transpose()?;
         anyhow::Ok((image, module, join(programs)?))

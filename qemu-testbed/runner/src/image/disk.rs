@@ -118,7 +118,7 @@ fn ensure_of(
     }
     let key = key.add_tree(&public_key)?.finish();
     let dir = place::cache()?.join(format!("image-{key}"));
-    let image = Image { dir, key, root, slab_debug: super::has_slab_debug() };
+    let image = Image { dir, key, root, slab_debug: false };
     let _lock = place::lock("image")?;
     if !image.dir.exists() {
         host::require_root("making the guest's disk")?;

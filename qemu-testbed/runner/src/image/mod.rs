@@ -86,12 +86,12 @@ pub(crate) fn kernel() -> Kernel {
 
 static SLAB_DEBUG: AtomicBool = AtomicBool::new(false);
 
-/// Makes the guests of this process boot the distribution's kernels with slab debugging and KFENCE.
+/// Lets scenarios boot the distribution's kernels with slab debugging and KFENCE.
 pub(crate) fn enable_slab_debug() {
     SLAB_DEBUG.store(!kernel().has_lockdep(), Ordering::Relaxed);
 }
 
-/// Whether new guests boot with slab debugging and KFENCE.
+/// Whether the scenarios that ask for slab debugging and KFENCE get them.
 pub(crate) fn has_slab_debug() -> bool {
     SLAB_DEBUG.load(Ordering::Relaxed)
 }

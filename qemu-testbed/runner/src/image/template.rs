@@ -38,6 +38,8 @@ pub(crate) struct Shape {
     pub mem_mb: u32,
     /// Virtual CPUs.
     pub cpus: u32,
+    /// Whether its kernel boots with slab debugging and KFENCE.
+    pub has_slab_debug: bool,
 }
 
 /// A saved guest.

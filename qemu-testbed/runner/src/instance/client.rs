@@ -56,7 +56,8 @@ impl Instance {
 
     /// Boots a node from its own disk, with the kernel of another image.
     pub(crate) fn start_kernel(&mut self, node: usize, image: &Image) -> Result<()> {
-        self.done(&Request::StartKernel { node, image: image.clone() })
+        let image = Image { slab_debug: self.config.image.slab_debug, ..image.clone() };
+        self.done(&Request::StartKernel { node, image })
     }
 
     /// Cuts a node's power.

@@ -37,12 +37,21 @@ pub(crate) struct Size {
     pub models: &'static [(usize, &'static str)],
     /// Whether their instructions are counted, which is possible only without KVM.
     pub is_counted: bool,
+    /// Whether their kernels boot with slab debugging and KFENCE.
+    pub has_slab_debug: bool,
 }
 
 impl Size {
     /// The cluster of most scenarios.
-    pub(crate) const USUAL: Self =
-        Self { nodes: 3, mem_mb: 768, cpus: 2, wide: None, models: &[], is_counted: false };
+    pub(crate) const USUAL: Self = Self {
+        nodes: 3,
+        mem_mb: 768,
+        cpus: 2,
+        wide: None,
+        models: &[],
+        is_counted: false,
+        has_slab_debug: false,
+    };
 
     /// The CPU models, by node.
     pub(super) fn models(self) -> BTreeMap<usize, String> {
@@ -51,7 +60,11 @@ impl Size {
 
     /// The size of the template from which its nodes start.
     pub(crate) fn shape(self) -> template::Shape {
-        template::Shape { mem_mb: self.mem_mb, cpus: self.cpus }
+        template::Shape {
+            mem_mb: self.mem_mb,
+            cpus: self.cpus,
+            has_slab_debug: self.has_slab_debug,
+        }
     }
 }
 
@@ -121,12 +134,13 @@ pub(crate) fn up(dir: &Path, spec: Spec) -> Result<Instance> {
             dir.display()
         );
     }
-    let (image, packages) = match payload {
+    let (mut image, packages) = match payload {
         Payload::Holon => build::with_template(Consent::Ask, Some(size.shape()))?,
         Payload::LastBuild => (image::prepare(Consent::Ask)?, build::last()?),
         Payload::Bare => (image::prepare(Consent::Ask)?, Vec::new()),
         Payload::Plain => (image::disk::ensure_plain()?, Vec::new()),
     };
+    image.slab_debug = size.has_slab_debug;
     let template = template::with_packages(&image, size.shape(), &packages)?;
 
     let step = Step::start(format!("start {} nodes (seed {seed})", size.nodes));

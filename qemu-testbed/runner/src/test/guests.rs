@@ -16,6 +16,7 @@ use super::shards;
 use super::tally::{announce, Tally};
 use crate::cli;
 use crate::given::Stopwatch;
+use crate::image::template::Shape;
 use crate::image::{self, Kernel};
 use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{self, Payload, Size, Spec};
@@ -32,11 +33,32 @@ const SCENARIO_MAX: Duration = Duration::from_secs(20 * 60);
 const SCENARIO_MAX_SLOW: Duration = Duration::from_secs(90 * 60);
 /// How often the watchdog reads its clock.
 const POLL: Duration = Duration::from_secs(1);
-pub(super) const SIZE: Size = Size::USUAL;
+const SIZE: Size = Size::USUAL;
 const UP: &str = "cluster-up";
 const CLEAN: &str = "guests-clean";
 /// The first and the last test on every cluster.
 pub(super) const IMPLIED: [&str; 2] = [UP, CLEAN];
+
+/// The prefixes of the scenarios about memory and bad input. Slab debugging slows the guests down,
+/// so without `--soak` only these and the quick set have it.
+const DEBUGGED: &[&str] = &[
+    "swap-",
+    "memory-",
+    "threads-",
+    "far-memory",
+    "pressure",
+    "limits-out-of-memory",
+    "bad-input",
+    "load-killed",
+    "attacker",
+    "files-attacker",
+    "impostor",
+    "wireguard",
+];
+
+fn wants_slab_debug(scenario: &Scenario) -> bool {
+    scenario.quick || soak::is_on() || DEBUGGED.iter().any(|it| scenario.name.starts_with(it))
+}
 
 fn all() -> impl Iterator<Item = &'static Scenario> {
     groups(1).into_iter().flat_map(|group| group.scenarios)
@@ -81,6 +103,14 @@ fn groups(seed: u64) -> [Group; 6] {
 }
 
 impl Group {
+    /// The scenarios that get slab debugging, if it is allowed, and the others.
+    fn by_debugging(self, is_allowed: bool) -> [Self; 2] {
+        let (debugged, others) =
+            self.scenarios.into_iter().partition(|it| is_allowed && wants_slab_debug(it));
+        let spec = Spec { size: Size { has_slab_debug: true, ..self.spec.size }, ..self.spec };
+        [Self { spec, scenarios: debugged }, Self { spec: self.spec, scenarios: others }]
+    }
+
     /// Splits it into groups that each take about as long as that many shards.
     fn parts(mut self, shards: u32) -> Result<Vec<Self>> {
         let names = Vec::from_iter(self.scenarios.iter().map(|scenario| scenario.name));
@@ -117,7 +147,8 @@ impl Plan {
         // a full run without a budget still has enough of them to keep all clusters busy.
         let shards_per_part = if args.all && args.budget.is_none() { 2 } else { 1 };
         let mut pending = VecDeque::new();
-        for mut group in seeds.flat_map(groups) {
+        let split = |group: Group| group.by_debugging(image::has_slab_debug());
+        for mut group in seeds.flat_map(groups).flat_map(split) {
             let seed = Some(group.spec.seed);
             group
                 .scenarios
@@ -140,6 +171,12 @@ impl Plan {
 
     pub(super) fn is_empty(&self) -> bool {
         lock(&self.groups).is_empty()
+    }
+
+    /// The template that the first cluster needs, unless that has plain machines.
+    pub(super) fn first_shape(&self) -> Option<Shape> {
+        let Spec { size, payload, .. } = lock(&self.groups).front()?.spec;
+        (payload != Payload::Plain).then(|| size.shape())
     }
 
     /// The first cluster has the directory `dir`, and the others `dir-2` and so on.
@@ -328,6 +365,21 @@ mod tests {
         let groups = std::iter::from_fn(|| plan.next_group());
         let groups = groups.map(|group| (group.spec.seed, group.scenarios.len()));
         assert_eq!(groups.collect::<Vec<_>>(), [(7, 2), (7, 1), (8, 2), (8, 1)]);
+    }
+
+    #[test]
+    fn the_quick_set_and_the_scenarios_about_memory_get_slab_debugging() {
+        let debugged = |is_allowed| {
+            let groups = groups(1).into_iter().flat_map(|it| it.by_debugging(is_allowed));
+            let groups = groups.filter(|it| it.spec.size.has_slab_debug);
+            Vec::from_iter(groups.flat_map(|it| it.scenarios).map(|it| it.name))
+        };
+        let names = debugged(true);
+        assert!(quick().all(|name| names.contains(&name)) && !names.contains(&"move-counter"));
+        for prefix in DEBUGGED {
+            assert!(names.iter().any(|name| name.starts_with(prefix)), "{prefix}");
+        }
+        assert!(debugged(false).is_empty());
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub(crate) fn run(dir: &Path, args: &cli::Test, consent: Consent) -> Result<Exit
         names.iter().copied().partition(|name| overlaps && ahead::CHECKS.contains(name));
     // Host checks run meanwhile: the image and the module each keep one CPU busy for minutes.
     let ahead = thread::scope(|scope| {
-        let build = || build::with_template(consent, Some(guests::SIZE.shape())).map(drop);
+        let build = || build::with_template(consent, plan.first_shape()).map(drop);
         let building = needs_guests.then(|| scope.spawn(build));
         checks::run(&mut tally, &early, None)?;
         let built = building.map_or(Ok(Ok(())), thread::ScopedJoinHandle::join);
