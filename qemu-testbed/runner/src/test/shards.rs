@@ -21,11 +21,20 @@ const PLANNED_S: u32 = 25 * 60;
 const HEADER: &str = "\
 # Seconds per scenario on two cores without KVM, from which `test --shard` forms its parts.
 # `test --save-durations` records them. Most were measured beside a second cluster, as in
-# `test --all`, and are shorter on an idle host.
+# `test --all`, and are shorter on an idle host. An estimate is an earlier measurement, scaled by
+# the share of the work that is left; the next measurement replaces it.
 ";
+/// Follows the seconds of a scenario that has not been measured in its present form.
+const ESTIMATE: &str = " estimate";
 
-/// Seconds by the name of a scenario.
-struct Durations(BTreeMap<String, u32>);
+#[derive(Clone, Copy)]
+struct Entry {
+    seconds: u32,
+    is_estimate: bool,
+}
+
+/// The entries by the name of their scenario.
+struct Durations(BTreeMap<String, Entry>);
 
 fn path() -> PathBuf {
     place::repo().join("qemu-testbed/durations.txt")
@@ -39,8 +48,10 @@ impl Durations {
 
     fn parse(text: &str) -> Result<Self> {
         let entry = |line: &str| {
+            let (line, is_estimate) =
+                line.strip_suffix(ESTIMATE).map_or((line, false), |it| (it, true));
             let (name, seconds) = line.split_once(char::is_whitespace)?;
-            Some((name.to_owned(), seconds.trim().parse().ok()?))
+            Some((name.to_owned(), Entry { seconds: seconds.trim().parse().ok()?, is_estimate }))
         };
         let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
         let entries =
@@ -48,9 +59,21 @@ impl Durations {
         entries.collect::<Result<_>>().map(Self)
     }
 
+    fn text(&self) -> String {
+        let line = |(name, entry): (&String, &Entry)| {
+            format!("{name} {}{}\n", entry.seconds, if entry.is_estimate { ESTIMATE } else { "" })
+        };
+        HEADER.to_owned() + &String::from_iter(self.0.iter().map(line))
+    }
+
+    fn record(&mut self, name: &str, seconds: f64) {
+        let entry = Entry { seconds: seconds.ceil() as u32, is_estimate: false };
+        self.0.insert(name.to_owned(), entry);
+    }
+
     /// A scenario that has not been measured gets a shard of its own.
     fn of(&self, name: &str) -> u32 {
-        self.0.get(name).copied().unwrap_or(PLANNED_S)
+        self.0.get(name).map_or(PLANNED_S, |entry| entry.seconds)
     }
 
     fn split<'a>(&self, names: &[&'a str], limit_s: u32) -> Vec<Vec<&'a str>> {
@@ -86,15 +109,13 @@ pub(super) fn shard<'a>(number: usize, names: &[&'a str]) -> Result<Vec<&'a str>
 
 /// Records how long those of `names` took that have passed.
 pub(super) fn save_durations(records: &[Record], names: &[&str]) -> Result<()> {
-    let Durations(mut known) = Durations::load()?;
+    let mut known = Durations::load()?;
     for record in records {
         if record.failures.is_empty() && names.contains(&record.name.as_str()) {
-            known.insert(record.name.clone(), record.seconds.ceil() as u32);
+            known.record(&record.name, record.seconds);
         }
     }
-    let lines: String = known.iter().map(|(name, seconds)| format!("{name} {seconds}\n")).collect();
-    fs::write(path(), HEADER.to_owned() + &lines)
-        .with_context(|| format!("write {}", path().display()))
+    fs::write(path(), known.text()).with_context(|| format!("write {}", path().display()))
 }
 
 #[cfg(test)]
@@ -108,6 +129,13 @@ mod tests {
         let shards = durations.split(&["a", "b", "c", "d"], PLANNED_S);
         assert_eq!(shards, [&["a", "b"][..], &["c"], &["d"]]);
         assert!(Durations::parse("a-b soon").is_err());
+    }
+
+    #[test]
+    fn an_estimate_stays_marked_until_its_scenario_is_measured() {
+        let mut durations = Durations::parse("a 1 estimate\nb 2 estimate\nc 3\n").expect("valid");
+        durations.record("b", 4.5);
+        assert_eq!(durations.text().strip_prefix(HEADER), Some("a 1 estimate\nb 5\nc 3\n"));
     }
 
     #[test]
