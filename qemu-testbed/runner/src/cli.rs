@@ -177,7 +177,8 @@ pub(crate) struct Test {
     /// Run part N of the full set's scenarios, in at most 30 minutes; implies --resume
     #[arg(long, value_name = "N", conflicts_with_all = ["names", "all", "changed", "soak"])]
     pub shard: Option<usize>,
-    /// Include the slowest scenarios, and repeat moves more often; alone, it selects all tests
+    /// Include the slowest scenarios, run all cases among which the seed would choose, and repeat
+    /// moves more often; alone, it selects all tests
     #[arg(long)]
     pub soak: bool,
     /// Write the scenarios' durations to qemu-testbed/durations.txt, which --shard uses

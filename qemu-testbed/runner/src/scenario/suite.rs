@@ -8,6 +8,7 @@ use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 use crate::support::expected::{self, CASES};
 use crate::support::module::skips;
 use crate::support::resting::Resting;
+use crate::support::sample::Share;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::soak;
 
@@ -27,7 +28,7 @@ pub(crate) const ALL: &[Scenario] = &[
     long("suite-late-node", late_node),
 ];
 
-/// Moved once, there and back twice, and moved while it changes.
+/// Moved once, there and back twice, or moved while it changes. The seed chooses for each case.
 const RUNS: &[(&str, &str)] = &[("", "2"), ("", "2 1 2 1"), (" busy", "2 3 1")];
 /// `--soak` adds a run without a move, and a round trip to a further node.
 const SOAK_RUNS: &[(&str, &str)] = &[("", ""), ("", "2"), ("", "2 1 3 1 2 1"), (" busy", "2 3 1")];
@@ -39,9 +40,10 @@ fn all(cluster: &Cluster, program: &str) -> Result<()> {
     let cases = CASES.iter().filter(|(case, _)| case.starts_with(program));
     let cases = cases.filter(|(case, _)| !sandbox_stays || *case != SANDBOX);
     let runs = if soak::is_on() { SOAK_RUNS } else { RUNS };
-    expected::check(cases.map(|(case, what)| {
+    expected::check(cases.enumerate().map(|(index, (case, what))| {
         let run = |(mode, way): &(&str, &str)| play(cluster, &format!("{case}{mode}"), way);
-        (*what, runs.iter().try_for_each(run).map(|()| "moves".into()))
+        let mut chosen = Share::new(index, RUNS.len()).of(cluster.seed(), runs);
+        (*what, chosen.try_for_each(run).map(|()| "moves".into()))
     }))
 }
 

@@ -38,6 +38,7 @@ pub(crate) mod released;
 pub(crate) mod resting;
 pub(crate) mod restored;
 pub(crate) mod runtimes;
+pub(crate) mod sample;
 pub(crate) mod samples;
 pub(crate) mod scenario;
 pub(crate) mod scripts;
