@@ -178,7 +178,7 @@ class Run:
         if self.name == "outside":
             return verdict.check_outside(self.results)
         if self.name == "away":
-            return verdict.check_away(self.results)
+            return verdict.check_away(self.results, not self.args.every_test)
         if self.moves < MOVES_MIN:
             return [f"only {self.moves} moves have succeeded: {self.recent_refusals[-3:]}"]
         return []

@@ -40,16 +40,18 @@ class Tests(unittest.TestCase):
         stayed, returned = (Result("a", "pass", "", True, it) for it in (True, False))
         self.assertFalse(check_away([stayed, stayed, returned]))
         self.assertTrue(check_away([stayed, stayed, Result("b", "pass")]))
-        self.assertTrue(check_away([returned]))
+        self.assertTrue(check_away([stayed, returned]))
+        self.assertFalse(check_away([stayed, returned], is_sample=True))
+        self.assertTrue(check_away([returned], is_sample=True))
 
     def test_a_test_that_has_not_run_outside_is_reported(self):
         self.assertTrue(compare("moves", [Result("a", "pass")], {}, []))
 
-    def test_only_the_runs_with_moves_are_sampled(self):
+    def test_each_test_runs_outside_and_in_one_job(self):
         tests = list("abcdefghi")
-        self.assertEqual([sample(run, tests, "1") for run in ("outside", "away")], [tests] * 2)
-        moves, balanced = (sample(run, tests, "1") for run in ("moves", "balanced"))
-        self.assertEqual((len(moves), len(balanced), len({*moves, *balanced})), (3, 3, 6))
+        self.assertEqual(sample("outside", tests, "1"), tests)
+        away, moves, balanced = (sample(run, tests, "1") for run in ("away", "moves", "balanced"))
+        self.assertEqual((len(away), len(moves), sorted(away + moves + balanced)), (3, 3, tests))
         self.assertEqual(moves, sorted(moves))
         self.assertNotEqual(moves, sample("moves", tests, "2"))
 

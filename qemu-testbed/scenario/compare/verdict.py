@@ -37,11 +37,11 @@ def parse(page: str) -> list[Difference]:
 
 
 def sample(run: str, tests: list[str], seed: str) -> list[str]:
-    """The tests of a run. Each run with random moves gets another third, in the original order."""
-    if run not in ("moves", "balanced"):
+    """The tests of a run. Each run in a job gets another third, in the original order."""
+    if run not in RUNS:
         return tests
     shuffled = random.Random(seed).sample(tests, len(tests))
-    chosen = set(shuffled[run == "balanced"::3])
+    chosen = set(shuffled[RUNS.index(run)::len(RUNS)])
     return [it for it in tests if it in chosen]
 
 
@@ -67,9 +67,11 @@ def check_outside(results: list[Result]) -> list[str]:
     return problems
 
 
-def check_away(results: list[Result]) -> list[str]:
+def check_away(results: list[Result], is_sample: bool = False) -> list[str]:
     """A test may return home for a system call, but each has to begin on the other node."""
     problems = [f"{it.test} began at home" for it in results if not it.began_away]
-    if 2 * sum(it.ended_away for it in results) <= len(results):
-        problems.append("no more than half of the tests have stayed away from home")
+    stayed = sum(it.ended_away for it in results)
+    # A sample may consist mostly of the tests that return.
+    if stayed <= len(results) // (8 if is_sample else 2):
+        problems.append(f"only {stayed} of {len(results)} tests have stayed away from home")
     return problems

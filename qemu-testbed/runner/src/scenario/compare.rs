@@ -24,9 +24,11 @@ pub(crate) const ALL: &[Scenario] = &[
     long("compare-subprocess-2", |cluster| cpython(cluster, SUBPROCESS, "2/3")),
     long("compare-subprocess-3", |cluster| cpython(cluster, SUBPROCESS, "3/3")),
     long("compare-polling", |cluster| cpython(cluster, POLLING, "1/1")),
-    long("compare-sockets-1", |cluster| cpython(cluster, "test_socket", "1/3")),
+    // The first third is the slowest, and is therefore halved.
+    long("compare-sockets-1", |cluster| cpython(cluster, "test_socket", "1/6")),
     long("compare-sockets-2", |cluster| cpython(cluster, "test_socket", "2/3")),
     long("compare-sockets-3", |cluster| cpython(cluster, "test_socket", "3/3")),
+    long("compare-sockets-4", |cluster| cpython(cluster, "test_socket", "4/6")),
     long("compare-stress-data", |cluster| stressors(cluster, "data")),
     long("compare-stress-names", |cluster| stressors(cluster, "names")),
     long("compare-stress-ipc", |cluster| stressors(cluster, "pipes sockets")),
