@@ -7,7 +7,7 @@ use crate::support::network::{between, without_loss};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with};
 use crate::support::servers::{
-    await_lost_jobs, drain, node_killed, servers, source_killed, target_killed, WAITING,
+    await_lost_jobs, node_killed, source_killed, target_killed, Form, WAITING,
 };
 use crate::switch::Faults;
 
@@ -18,26 +18,8 @@ pub(crate) const ALL: &[Scenario] = &[
         play(cluster, &format!("address/cases.py --except {QUICK} {BUSY}"))
     })
     .packaged(),
-    long("address-servers", |cluster| {
-        servers(cluster, "support/servers.py --addr tour redis nginx postgres")
-    })
-    .packaged(),
-    long("address-all-servers", |cluster| {
-        servers(cluster, "support/servers.py --addr tour asyncio caddy node sqlite")
-    })
-    .packaged(),
-    long("address-all-runtimes", |cluster| {
-        servers(cluster, "support/servers.py --addr tour java pools")
-    })
-    .packaged(),
-    long("address-drain", |cluster| {
-        drain(cluster, "support/servers.py --addr drain node caddy asyncio nginx redis")
-    })
-    .packaged(),
-    long("address-drain-databases", |cluster| {
-        drain(cluster, "support/servers.py --addr drain java pools postgres sqlite")
-    })
-    .packaged(),
+    long("address-servers", |cluster| Form::AddressTour.run(cluster)).packaged(),
+    long("address-drain", |cluster| Form::AddressDrain.run(cluster)).packaged(),
     long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts"))
         .packaged(),
     long("address-late-peer", late_peer).packaged(),

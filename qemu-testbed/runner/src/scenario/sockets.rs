@@ -6,7 +6,7 @@ use crate::support::cluster::Cluster;
 use crate::support::counters;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with, script_on};
-use crate::support::servers::{drain, power_off, servers, source_killed, target_killed, WAITING};
+use crate::support::servers::{power_off, servers, source_killed, target_killed, Form, WAITING};
 
 pub(crate) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, QUICK)).packaged(),
@@ -15,27 +15,11 @@ pub(crate) const ALL: &[Scenario] = &[
     long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")).packaged(),
     long("speed-handover", handover).packaged(),
     long("speed-proxy", |cluster| with_far_clients(cluster, round_trips)).packaged(),
-    long("sockets-servers", |cluster| {
-        servers(cluster, "support/servers.py tour redis nginx asyncio caddy node")
-    })
-    .packaged(),
-    long("sockets-databases", |cluster| {
-        servers(cluster, "support/servers.py tour postgres sqlite")
-    })
-    .packaged(),
-    long("sockets-runtimes", |cluster| servers(cluster, "support/servers.py tour java pools"))
-        .packaged(),
+    long("sockets-servers", |cluster| Form::Tour.run(cluster)).packaged(),
     long("sockets-clients", |cluster| servers(cluster, "support/servers.py clients")).packaged(),
     long("sockets-java-starting", |cluster| servers(cluster, "support/servers.py starting"))
         .packaged(),
-    long("sockets-drain", |cluster| {
-        drain(cluster, "support/servers.py drain node caddy asyncio nginx redis curl git rsync")
-    })
-    .packaged(),
-    long("sockets-drain-databases", |cluster| {
-        drain(cluster, "support/servers.py drain java pools postgres sqlite")
-    })
-    .packaged(),
+    long("sockets-drain", |cluster| Form::Drain.run(cluster)).packaged(),
     long("sockets-lease-lost", |cluster| with_far_clients(cluster, lease_lost)).packaged(),
     long("sockets-source-killed", |cluster| source_killed(cluster, "killed")).packaged(),
     long("sockets-target-killed", |cluster| target_killed(cluster, "killed")).packaged(),

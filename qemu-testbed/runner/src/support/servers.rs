@@ -6,7 +6,10 @@ use super::cluster::Cluster;
 use super::counters::{self, until_changed, OFFERED};
 use super::network::between;
 use super::packages::unpack;
+use super::sample::THIRD;
 use super::scripts::{play, play_with};
+use super::soak;
+use crate::image::{self, Kernel};
 use crate::switch::Faults;
 
 const PACKAGES: &str = "nginx caddy nodejs curl git rsync postgresql-17 default-jre-headless";
@@ -15,12 +18,73 @@ pub(crate) const WAITING: &str = "/var/tmp/servers-waiting";
 /// In this file it lists the jobs with an address whose end it has not waited for.
 const LOST: &str = "/var/tmp/servers-lost";
 
+/// The guests have the memory for either group at once.
+const SERVERS: [&[&str]; 2] =
+    [&["node", "caddy", "asyncio", "nginx", "redis"], &["java", "pools", "postgres", "sqlite"]];
+const DOWNLOADS: [&str; 3] = ["curl", "git", "rsync"];
+
+/// What happens to a server, which has either proxy sockets or its own address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    Tour,
+    Drain,
+    AddressTour,
+    AddressDrain,
+}
+
+/// Each server gets one of these. The next seed shifts them by one.
+const FORMS: [Form; 9] = [
+    Form::Tour,
+    Form::Drain,
+    Form::AddressDrain,
+    Form::Tour,
+    Form::AddressTour,
+    Form::AddressDrain,
+    Form::Tour,
+    Form::Drain,
+    Form::AddressDrain,
+];
+
+impl Form {
+    /// The names for each run of the script.
+    fn batches(self, seed: u64, is_complete: bool) -> Vec<Vec<&'static str>> {
+        let mut batches = SERVERS.map(<[_]>::to_vec).to_vec();
+        if !is_complete {
+            let forms = FORMS.iter().cycle().skip((seed % FORMS.len() as u64) as usize);
+            let chosen = batches.concat().into_iter().zip(forms).filter(|(_, it)| **it == self);
+            batches = vec![chosen.map(|(name, _)| name).collect()];
+        }
+        if self == Self::Drain {
+            batches[0].extend(THIRD.of(seed, DOWNLOADS));
+        }
+        batches
+    }
+
+    /// Runs the servers that the seed gives this form, or all with `--soak`.
+    pub(crate) fn run(self, cluster: &mut Cluster) -> Result<()> {
+        let (mode, is_drain) = match self {
+            Self::Tour => ("tour", false),
+            Self::Drain => ("drain", true),
+            Self::AddressTour => ("--addr tour", false),
+            Self::AddressDrain => ("--addr drain", true),
+        };
+        // On the debug kernel, the script leaves most servers out of a drain, so none might remain.
+        let is_complete = soak::is_on() || (is_drain && image::kernel() == Kernel::Debug);
+        let run = if is_drain { drain } else { servers };
+        self.batches(cluster.seed(), is_complete).iter().try_for_each(|names| {
+            let words = format!("support/servers.py {mode} {}", names.join(" "));
+            println!("{words}");
+            run(cluster, &words)
+        })
+    }
+}
+
 pub(crate) fn servers(cluster: &mut Cluster, words: &str) -> Result<()> {
     unpack(cluster, PACKAGES)?;
     play(cluster, words)
 }
 
-pub(crate) fn drain(cluster: &mut Cluster, words: &str) -> Result<()> {
+fn drain(cluster: &mut Cluster, words: &str) -> Result<()> {
     unpack(cluster, PACKAGES)?;
     drain_under(cluster, words)
 }
@@ -115,4 +179,37 @@ pub(crate) fn power_off(cluster: &mut Cluster, node: usize) -> Result<()> {
     cluster.instance().link_clear()?;
     cluster.sees_up(1, 2)?;
     cluster.sh(1, &format!("rm {WAITING}")).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    const ALL: [Form; 4] = [Form::Tour, Form::Drain, Form::AddressTour, Form::AddressDrain];
+
+    fn servers_of(form: Form, seed: u64, is_complete: bool) -> Vec<&'static str> {
+        let mut names = form.batches(seed, is_complete).concat();
+        names.retain(|name| !DOWNLOADS.contains(name));
+        names
+    }
+
+    #[test]
+    fn a_seed_gives_each_server_one_form_and_each_form_a_server() {
+        for seed in 0..9 {
+            let chosen = ALL.map(|form| servers_of(form, seed, false));
+            assert!(chosen.iter().all(|names| !names.is_empty()));
+            assert_eq!(chosen.concat().len(), SERVERS.concat().len());
+            assert_eq!(BTreeSet::from_iter(chosen.concat()), BTreeSet::from_iter(SERVERS.concat()));
+        }
+    }
+
+    #[test]
+    fn nine_seeds_cover_what_a_complete_run_does() {
+        for form in ALL {
+            let seen = BTreeSet::from_iter((1..=9).flat_map(|seed| servers_of(form, seed, false)));
+            assert_eq!(seen, BTreeSet::from_iter(servers_of(form, 1, true)), "{form:?}");
+        }
+    }
 }

@@ -10,8 +10,6 @@ use crate::image::Kernel;
 /// one with more programs or rounds. They run with `--soak`, or by their exact name. So does
 /// `lintian`, which needs root and a set of packages of its own.
 pub(super) const SOAK: &[&str] = &[
-    "address-all-servers",
-    "address-all-runtimes",
     "files-long-twins",
     "home-upgrade",
     "install",
