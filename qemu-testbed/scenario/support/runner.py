@@ -32,9 +32,18 @@ def run_balanced(stage: Stage, names: list[str]) -> None:
     assert stayed >= len(names) // 5, f"only {stayed} cases ran to their end away from home"
 
 
-def main(names: list[str], pins: bool = False) -> None:
+def select(words: list[str]) -> list[str]:
+    """The named cases, or all. `--rest K/N NAME...` gives every Nth of those that are not named."""
+    if words[:1] != ["--rest"]:
+        return words or list(CASES)
+    (part, parts), named = map(int, words[1].split("/")), set(words[2:])
+    assert named <= set(CASES), f"{named - set(CASES)} are unknown"
+    return [name for name in CASES if name not in named][part - 1::parts]
+
+
+def main(words: list[str], pins: bool = False) -> None:
     """With `pins`, the balancer cannot move an actor during the run at home."""
-    stage, names = Stage(), names or list(CASES)
+    stage, names = Stage(), select(words)
     if BALANCED:
         run_balanced(stage, names)
     else:

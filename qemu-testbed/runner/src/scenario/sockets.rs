@@ -9,8 +9,9 @@ use crate::support::scripts::{play, play_with, script_on};
 use crate::support::servers::{power_off, servers, source_killed, target_killed, Form, WAITING};
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("sockets-move", |cluster| play(cluster, QUICK)).packaged(),
-    long("sockets-cases", |cluster| play(cluster, "sockets/cases.py")).packaged(),
+    quick("sockets-move", |cluster| play(cluster, &format!("sockets/cases.py {QUICK}"))).packaged(),
+    long("sockets-cases-1", |cluster| rest(cluster, "1/2")).packaged(),
+    long("sockets-cases-2", |cluster| rest(cluster, "2/2")).packaged(),
     long("sockets-passing", |cluster| play(cluster, "sockets/passing.py")).packaged(),
     long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")).packaged(),
     long("speed-handover", handover).packaged(),
@@ -25,10 +26,14 @@ pub(crate) const ALL: &[Scenario] = &[
     long("sockets-target-killed", |cluster| target_killed(cluster, "killed")).packaged(),
 ];
 
-const QUICK: &str =
-    "sockets/cases.py connection_and_listener_survive_moves unix_paths_and_descriptors \
+const QUICK: &str = "connection_and_listener_survive_moves unix_paths_and_descriptors \
                      multipath_listener_accepts_plain_tcp mode_and_owner_reach_the_socket \
                      paths_through_own_descriptors";
+
+/// Runs a part of the cases that are not in the quick set.
+fn rest(cluster: &Cluster, part: &str) -> Result<()> {
+    play(cluster, &format!("sockets/cases.py --rest {part} {QUICK}"))
+}
 
 /// Runs a script whose clients are on node3. The script ends their agent.
 fn with_far_clients(cluster: &mut Cluster, run: fn(&mut Cluster) -> Result<()>) -> Result<()> {
