@@ -12,15 +12,19 @@ use crate::image::software::Software;
 use crate::support::cluster::Cluster;
 use crate::support::programs::{self, Package};
 use crate::support::runtimes::{all_compute, drain_and_return, program, run_at, Job, Program};
+use crate::support::sample::HALF;
 use crate::support::scenario::{long, Scenario};
 use crate::support::software;
 
 pub(crate) const ALL: &[Scenario] = &[
-    listed(long("runtime-science", |cluster| run(cluster, &[NUMPY, SCIPY]))),
-    listed(long("runtime-learning", |cluster| run(cluster, &[SCIKIT_LEARN]))),
-    listed(long("runtime-data", |cluster| run(cluster, &[PANDAS, R, FFMPEG]))),
-    listed(long("runtime-workers", |cluster| run(cluster, &[JOBLIB, JUPYTER]))),
-    listed(long("runtime-managed", |cluster| run(cluster, &[JAVA, NODE, GO]))),
+    // Only this one has an environment of its own, so it runs with every seed.
+    listed(long("runtime-science", |cluster| run(cluster, &[NUMPY]))),
+    listed(long("runtime-learning", |cluster| {
+        HALF.of(cluster.seed(), [SCIPY, SCIKIT_LEARN]).try_for_each(|it| run(cluster, &[it]))
+    })),
+    listed(long("runtime-data", |cluster| half(cluster, [PANDAS, R, FFMPEG]))),
+    listed(long("runtime-workers", |cluster| half(cluster, [JOBLIB, JUPYTER]))),
+    listed(long("runtime-managed", |cluster| half(cluster, [JAVA, NODE, GO]))),
     programs::listed(long("runtime-julia", |cluster| run(cluster, &[JULIA, RINGS]))),
 ];
 
@@ -54,6 +58,12 @@ const RINGS: Program = program("rings", "python3 -S rings.py");
 
 fn run(cluster: &mut Cluster, programs: &[Program]) -> Result<()> {
     run_at(cluster, 1, programs, disturb)
+}
+
+/// Runs those programs side by side that the seed chooses.
+fn half(cluster: &mut Cluster, programs: impl IntoIterator<Item = Program>) -> Result<()> {
+    let chosen = Vec::from_iter(HALF.of(cluster.seed(), programs));
+    run(cluster, &chosen)
 }
 
 /// A program that fails a step takes part in the later ones, and does not hold up the others.

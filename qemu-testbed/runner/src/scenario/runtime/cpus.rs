@@ -9,15 +9,21 @@ use crate::image::software::Software;
 use crate::support::cluster::{as_user, eventually, Cluster, Process, SOON};
 use crate::support::cpus::{AMD, INTEL, OLD};
 use crate::support::runtimes::{drain_and_return, program, run_at, Job, Program, WORK};
+use crate::support::sample::{Share, HALF, OTHER_HALF};
 
 /// The programs start on the oldest CPU, and must not learn of the others' features.
 pub(crate) fn towards_newer(cluster: &mut Cluster) -> Result<()> {
-    run_at(cluster, OLD, PROGRAMS, disturb)
+    run(cluster, OLD, HALF)
 }
 
 /// They start on a CPU that has features which all others lack.
 pub(crate) fn towards_other(cluster: &mut Cluster) -> Result<()> {
-    run_at(cluster, INTEL, PROGRAMS, disturb)
+    run(cluster, INTEL, OTHER_HALF)
+}
+
+fn run(cluster: &mut Cluster, home: usize, share: Share) -> Result<()> {
+    let chosen = Vec::from_iter(share.of(cluster.seed(), PROGRAMS).copied());
+    run_at(cluster, home, &chosen, disturb)
 }
 
 const PROGRAMS: &[Program] = &[
@@ -37,8 +43,8 @@ fn disturb(cluster: &Cluster, jobs: &mut [Job], software: &Software, dir: &Path)
     let home = jobs[0].home;
     let hogs = "for cpu in $(seq $(nproc)); do yes >/dev/null & done; wait";
     cluster.sh(home, &format!("systemd-run --collect --unit hogs sh -c '{hogs}'"))?;
-    for (job, worker) in jobs.iter_mut().zip(WORKERS) {
-        job.step("balance", |job| balance(cluster, job, worker));
+    for job in &mut *jobs {
+        job.step("balance", |job| balance(cluster, job));
     }
     cluster.sh(home, "systemctl stop hogs")?;
 
@@ -52,7 +58,9 @@ fn disturb(cluster: &Cluster, jobs: &mut [Job], software: &Software, dir: &Path)
 }
 
 /// Lets the job work without pauses until the balancer has taken it off its overloaded home.
-fn balance(cluster: &Cluster, job: &Job, worker: &str) -> Result<()> {
+fn balance(cluster: &Cluster, job: &Job) -> Result<()> {
+    let index = PROGRAMS.iter().position(|it| it.name == job.program.name);
+    let worker = WORKERS[index.context("an unknown program")?];
     let root = cluster.find(job.home, job.number, "python3 -S pace.py")?;
     // The command lines of its ancestors contain the same words, behind these.
     let is_worker = |it: &Process| {
