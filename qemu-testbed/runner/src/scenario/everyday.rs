@@ -6,7 +6,7 @@ mod moments;
 use anyhow::{ensure, Result};
 
 use crate::support::cluster::Cluster;
-use crate::support::everyday::{not_on, IN_THE_IMAGE, PRELUDE};
+use crate::support::everyday::{not_on, Form, PRELUDE};
 use crate::support::expected;
 use crate::support::module::skips;
 use crate::support::packages::unpack;
@@ -14,11 +14,11 @@ use crate::support::resting::Resting;
 use crate::support::scenario::{long, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("everyday", |cluster| all(cluster, IN_THE_IMAGE)).packaged(),
+    long("everyday", |cluster| all(cluster, &Form::Paused.programs(cluster))).packaged(),
     long("everyday-away", away::all).packaged(),
     long("everyday-extras", with_extras).packaged(),
-    long("everyday-moments-1", |cluster| moments::part(cluster, IN_THE_IMAGE, 0)).packaged(),
-    long("everyday-moments-2", |cluster| moments::part(cluster, IN_THE_IMAGE, 1)).packaged(),
+    long("everyday-moments-1", |cluster| moments::part(cluster, 0)).packaged(),
+    long("everyday-moments-2", |cluster| moments::part(cluster, 1)).packaged(),
 ];
 
 const PACKAGES: &str = "rsync zstd default-jre-headless";

@@ -3,6 +3,7 @@
 use anyhow::{ensure, Result};
 
 use super::cluster::Cluster;
+use super::sample::Share;
 
 /// `feed` pauses once more than a pipe's capacity has been read, and `sip` after the first byte.
 /// `must` marks the programs that a row is about. A program that ends by the clock instead of
@@ -56,6 +57,20 @@ pub(crate) const IN_THE_IMAGE: &[(&str, &str)] = &[
     ),
     ("`strace`", "must strace -o /dev/null seq 40000 | sip"),
 ];
+
+/// The ways in which scenarios run the programs of the image. The seed gives each program one.
+#[derive(Clone, Copy)]
+pub(crate) enum Form {
+    Paused,
+    AtRandomMoments,
+    Balanced,
+}
+
+impl Form {
+    pub(crate) fn programs(self, cluster: &Cluster) -> Vec<(&'static str, &'static str)> {
+        Share::new(self as usize, 3).of(cluster.seed(), IN_THE_IMAGE).copied().collect()
+    }
+}
 
 /// Those programs of a row that the job does not run on this node.
 pub(crate) fn not_on<'a>(

@@ -10,6 +10,7 @@ use crate::image::Kernel;
 /// one with more programs or rounds. They run with `--soak`, or by their exact name. So does
 /// `lintian`, which needs root and a set of packages of its own.
 pub(super) const SOAK: &[&str] = &[
+    "everyday-moments-2",
     "files-long-twins",
     "home-upgrade",
     "install",

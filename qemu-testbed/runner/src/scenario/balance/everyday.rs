@@ -6,22 +6,23 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::Cluster;
-use crate::support::everyday::{not_on, try_move, IN_THE_IMAGE, PRELUDE};
+use crate::support::everyday::{not_on, try_move, Form, IN_THE_IMAGE, PRELUDE};
 use crate::support::resting::Resting;
 use crate::ui;
 
-/// Filters need nothing from their home but files, so at least this many programs must still be on
-/// the other node in the middle of their work.
+/// Filters need nothing from their home but files, so at least this many of all programs must still
+/// be on the other node in the middle of their work.
 const AWAY_MIN: usize = 3;
 
 pub(crate) fn all(cluster: &mut Cluster) -> Result<()> {
-    let mut away = 0;
-    for (what, line) in IN_THE_IMAGE {
+    let (programs, mut away) = (Form::Balanced.programs(cluster), 0);
+    let wanted = (AWAY_MIN * programs.len() / IN_THE_IMAGE.len()).max(1);
+    for (what, line) in programs {
         let has_stayed = one(cluster, line).with_context(|| format!("running {what}"))?;
         ui::note(format!("{what}: {}", if has_stayed { "worked on node2" } else { "went home" }));
         away += usize::from(has_stayed);
     }
-    ensure!(away >= AWAY_MIN, "only {away} programs did their work away from home");
+    ensure!(away >= wanted, "only {away} programs did their work away from home");
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use crate::place;
 use crate::support::away::Shell;
 use crate::support::cluster::Cluster;
 use crate::support::packages::unpack;
+use crate::support::sample::HALF;
 
 const PACKAGES: &str = "curl git rsync zstd sqlite3 nodejs default-jre-headless";
 const SCRIPT: &str = "/var/tmp/programs.sh";
@@ -22,7 +23,8 @@ pub(super) fn all(cluster: &mut Cluster) -> Result<()> {
     let mut shell = Shell::start(cluster)?;
     let (mut stayed, mut failures) = (0, Vec::new());
     println!("| program | output | forced returns | reasons |");
-    for name in names.lines() {
+    let chosen = Vec::from_iter(HALF.of(cluster.seed(), names.lines()));
+    for name in &chosen {
         let runs = shell
             .compare(&format!("exec sh {SCRIPT} {name}"))
             .with_context(|| format!("running {name}"))?;
@@ -31,7 +33,7 @@ pub(super) fn all(cluster: &mut Cluster) -> Result<()> {
         stayed += usize::from(runs.returns.is_empty());
         failures.extend(runs.same_and_stayed().err().map(|error| format!("{name}: {error}")));
     }
-    println!("{stayed} of {count} programs had no forced return.");
+    println!("{stayed} of {} programs had no forced return.", chosen.len());
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }

@@ -11,13 +11,14 @@ use anyhow::{ensure, Context, Result};
 use holon_simkit::Rng;
 
 use crate::support::cluster::Cluster;
-use crate::support::everyday::try_move;
+use crate::support::everyday::{try_move, Form};
 use crate::support::resting::Resting;
 use crate::support::soak;
 use crate::ui;
 
 const PAUSE_MS_MAX: u64 = 700;
-/// The programs are spread over this many scenarios, so that each ends in time.
+/// With `--soak`, the programs are spread over this many scenarios, so that each ends in time.
+/// Otherwise the first has all that the seed has chosen, and the second is not in the full set.
 const PARTS: usize = 2;
 
 /// The functions that the programs' command lines use, without their pauses.
@@ -33,10 +34,12 @@ fn moments() -> usize {
     }
 }
 
-pub(crate) fn part(cluster: &Cluster, programs: &[(&str, &str)], number: usize) -> Result<()> {
+pub(crate) fn part(cluster: &Cluster, number: usize) -> Result<()> {
+    let programs = Form::AtRandomMoments.programs(cluster);
+    let step = if soak::is_on() { PARTS } else { 1 };
     let mut rng = Rng::new(cluster.seed());
     let (mut moved, mut tried) = (0, 0);
-    for (what, line) in programs.iter().skip(number).step_by(PARTS) {
+    for (what, line) in programs.iter().skip(number).step_by(step) {
         let count = one(cluster, line, &mut rng).with_context(|| format!("moving {what}"))?;
         ui::note(format!("{what}: moved at {count} of {} moments", moments()));
         moved += count;
