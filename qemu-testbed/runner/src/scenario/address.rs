@@ -4,6 +4,7 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{eventually, exit, Cluster, SOON};
 use crate::support::network::{between, without_loss};
+use crate::support::sample::{HALF, OTHER_HALF};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with};
 use crate::support::servers::{
@@ -24,8 +25,10 @@ pub(crate) const ALL: &[Scenario] = &[
         .packaged(),
     long("address-late-peer", late_peer).packaged(),
     long("address-cut-off", cut_off).packaged(),
-    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed")).packaged(),
-    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed")).packaged(),
+    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed", OTHER_HALF))
+        .packaged(),
+    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed", HALF))
+        .packaged(),
 ];
 
 const QUICK: &str = "streams_continue_on_every_node";

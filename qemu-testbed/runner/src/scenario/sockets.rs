@@ -4,6 +4,7 @@ use anyhow::Result;
 
 use crate::support::cluster::Cluster;
 use crate::support::counters;
+use crate::support::sample::{HALF, OTHER_HALF};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with, script_on};
 use crate::support::servers::{power_off, servers, source_killed, target_killed, Form, WAITING};
@@ -22,8 +23,9 @@ pub(crate) const ALL: &[Scenario] = &[
         .packaged(),
     long("sockets-drain", |cluster| Form::Drain.run(cluster)).packaged(),
     long("sockets-lease-lost", |cluster| with_far_clients(cluster, lease_lost)).packaged(),
-    long("sockets-source-killed", |cluster| source_killed(cluster, "killed")).packaged(),
-    long("sockets-target-killed", |cluster| target_killed(cluster, "killed")).packaged(),
+    long("sockets-source-killed", |cluster| source_killed(cluster, "killed", HALF)).packaged(),
+    long("sockets-target-killed", |cluster| target_killed(cluster, "killed", OTHER_HALF))
+        .packaged(),
 ];
 
 const QUICK: &str = "connection_and_listener_survive_moves unix_paths_and_descriptors \

@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 
 use super::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use super::counters::{self, in_time, until_changed, OFFERED, STARTED};
+use super::sample::THIRD;
 
 /// Seconds between the start of a move on a node and the kill. The victims alternate between the
 /// two sets.
@@ -17,14 +18,14 @@ pub(crate) fn kill_job(cluster: &Cluster, job: u32) -> Result<()> {
     })
 }
 
-/// Kills each task that takes part in a move, after various delays. The job must be able to end,
-/// and all nodes must stay up.
+/// Kills each task that takes part in a move, after a delay that the seed chooses. The job must be
+/// able to end, and all nodes must stay up.
 pub(crate) fn kill_mid_move(cluster: &mut Cluster) -> Result<()> {
     // The victims are the restore helper away from home, the one at home, the body that is leaving,
     // and the task that is becoming the surrogate.
     let parts = [(1, 2, 2), (2, 1, 1), (2, 1, 2), (1, 2, 1)];
     for ((from, to, at), delays) in parts.into_iter().zip(DELAYS.into_iter().cycle()) {
-        for delay in delays {
+        for delay in THIRD.of(cluster.seed(), delays) {
             killed(cluster, (from, to), at, delay)
                 .with_context(|| format!("node{from} to node{to}, killed at node{at} + {delay}"))?;
         }

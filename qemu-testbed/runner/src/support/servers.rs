@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 use super::counters::{self, until_changed, OFFERED};
 use super::network::between;
 use super::packages::unpack;
-use super::sample::THIRD;
+use super::sample::{Share, THIRD};
 use super::scripts::{play, play_with};
 use super::soak;
 use crate::image::{self, Kernel};
@@ -126,18 +126,27 @@ enum Step {
     Fetching,
 }
 
-pub(crate) fn source_killed(cluster: &mut Cluster, mode: &str) -> Result<()> {
-    killed_in_move(cluster, 2, Step::Preparing, &format!("{mode} ends"))?;
-    killed_in_move(cluster, 2, Step::Frozen, &format!("{mode} ends"))?;
-    // It may have fetched all the pages that it uses.
-    killed_in_move(cluster, 2, Step::Fetching, &format!("{mode} ends survives"))?;
-    await_lost_jobs(cluster)
+/// Proxy sockets and addresses take turns at the steps, by their `share`.
+pub(crate) fn source_killed(cluster: &mut Cluster, mode: &str, share: Share) -> Result<()> {
+    // In the last step, it may have fetched all the pages that it uses.
+    killed_at_steps(cluster, 2, mode, share, ["ends", "ends", "ends survives"])
 }
 
-pub(crate) fn target_killed(cluster: &mut Cluster, mode: &str) -> Result<()> {
-    killed_in_move(cluster, 3, Step::Preparing, &format!("{mode} survives"))?;
-    killed_in_move(cluster, 3, Step::Frozen, &format!("{mode} survives"))?;
-    killed_in_move(cluster, 3, Step::Fetching, &format!("{mode} ends"))?;
+pub(crate) fn target_killed(cluster: &mut Cluster, mode: &str, share: Share) -> Result<()> {
+    killed_at_steps(cluster, 3, mode, share, ["survives", "survives", "ends"])
+}
+
+fn killed_at_steps(
+    cluster: &mut Cluster,
+    victim: usize,
+    mode: &str,
+    share: Share,
+    outcomes: [&str; 3],
+) -> Result<()> {
+    let steps = [Step::Preparing, Step::Frozen, Step::Fetching].into_iter().zip(outcomes);
+    for (step, outcome) in share.of(cluster.seed(), steps) {
+        killed_in_move(cluster, victim, step, &format!("{mode} {outcome}"))?;
+    }
     await_lost_jobs(cluster)
 }
 

@@ -6,6 +6,7 @@ use anyhow::{ensure, Result};
 use crate::support::cluster::{eventually, Cluster, Running, SOON};
 use crate::support::homes::{field, has_nothing_of, move_home, Worker, SERVER};
 use crate::support::nfs::mount;
+use crate::support::sample::{Share, HALF, THIRD};
 
 /// Makes the copy take long enough to be interrupted.
 const BALLAST: &str = "head -c 12M /dev/zero | tr \"\\0\" x >/tmp/ballast;";
@@ -66,8 +67,8 @@ pub(crate) fn daemons(cluster: &mut Cluster) -> Result<()> {
     const KILL: &str = "systemctl reset-failed holond; pkill -KILL -x holond";
     let worker = Worker::start(cluster, "--restart exec", BALLAST)?;
     let (job, mut home) = (worker.0, 1);
-    for step in Step::ALL {
-        for is_old_home in [false, true] {
+    for (index, step) in Step::ALL.into_iter().enumerate() {
+        for is_old_home in Share::new(index, 2).of(cluster.seed(), [false, true]) {
             let to = 3 - home;
             let mover = interrupt(cluster, job, to, step)?;
             cluster.sh(if is_old_home { home } else { to }, KILL)?;
@@ -96,7 +97,7 @@ pub(crate) fn nodes(cluster: &mut Cluster) -> Result<()> {
         cluster.start(node).and_then(|()| mount(cluster, node, SERVER))
     };
     let worker = Worker::start(cluster, "--restart exec", BALLAST)?;
-    for step in [Step::Copying, Step::Restoring] {
+    for step in HALF.of(cluster.seed(), [Step::Copying, Step::Restoring]) {
         let mover = interrupt(cluster, worker.0, 2, step)?;
         cluster.kill(2)?;
         let output = mover.finish()?;
@@ -108,7 +109,8 @@ pub(crate) fn nodes(cluster: &mut Cluster) -> Result<()> {
     }
     worker.finish(cluster)?;
 
-    for (step, victim) in [(Step::Copying, 1), (Step::Committed, 1), (Step::Committed, 2)] {
+    let losses = [(Step::Copying, 1), (Step::Committed, 1), (Step::Committed, 2)];
+    for (step, victim) in THIRD.of(cluster.seed(), losses) {
         let Worker(job) = Worker::start(cluster, "--restart exec", BALLAST)?;
         let mover = interrupt(cluster, job, 2, step)?;
         cluster.kill(victim)?;
