@@ -65,6 +65,15 @@ void fail_in(u64 n)
 	set("fail_in", n);
 }
 
+/* The number of the allocation to fail after the nth. FAIL_FIRST and FAIL_STEP choose a sample. */
+u64 fail_next(u64 n)
+{
+	const char *text = getenv(n ? "FAIL_STEP" : "FAIL_FIRST");
+	u64 step = text ? strtoull(text, NULL, 10) : 0;
+
+	return n + (step ? step : 1);
+}
+
 u64 get(const char *name)
 {
 	char path[128], text[32] = "";

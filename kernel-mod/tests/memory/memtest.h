@@ -67,6 +67,7 @@ u64 get(const char *name);
 /* Makes the module's nth allocation from now fail (0: none), and reads the remaining count. */
 void fail_in(u64 n);
 u64 fail_left(void);
+u64 fail_next(u64 n);
 
 /* Maps anonymous memory at AT. */
 char *map(u64 pages, int huge);

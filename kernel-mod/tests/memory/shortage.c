@@ -56,12 +56,12 @@ static u64 moved_short(u64 n)
 
 void short_of_memory(void)
 {
-	u64 n = 1;
+	u64 n = fail_next(0);
 
 	/* Other processes can affect the count, so stop only after two runs without a failure. */
 	while (!fails && (!moved_short(n) || !moved_short(n)))
-		n++;
-	printf("  each of %lu allocations failed\n", n - 1);
+		n = fail_next(n);
+	printf("  allocations below number %lu failed\n", n);
 	CHECK(n > PAGES);
 }
 

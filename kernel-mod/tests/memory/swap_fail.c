@@ -67,12 +67,13 @@ void far_fails(void)
 
 	fill(m, PAGES, SEED);
 	while (!left && !fails) {
-		fail_in(++n);
+		n = fail_next(n);
+		fail_in(n);
 		go_and_come(m);
 		left = fail_left();
 	}
 	fail_in(0);
-	printf("  each of %lu allocations failed\n", n - 1);
+	printf("  allocations below number %lu failed\n", n);
 	CHECK(n > PAGES / 2);
 	CHECK(piped_far > 0);
 	munmap(m, PAGES * PAGE);

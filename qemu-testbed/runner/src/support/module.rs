@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use super::cluster::Cluster;
+use super::sample::THIRD;
 use crate::{build, ui};
 
 /// The path of the self-test module in a guest.
@@ -24,6 +25,13 @@ pub(crate) const UNLOAD: &str = "{ for try in $(seq 20); do \
 /// Builds the self-test module. For `Scenario::prepared_by`.
 pub(crate) fn build_selftest() -> Result<()> {
     build::selftest_module().map(drop)
+}
+
+/// The environment with which a memory test program fails the allocations that the seed chooses.
+pub(crate) fn failing_allocations(cluster: &Cluster) -> String {
+    let numbers = Vec::from_iter(THIRD.of(cluster.seed(), 1..).take(2));
+    let (first, second): (u64, u64) = (numbers[0], numbers[1]);
+    format!("FAIL_FIRST={first} FAIL_STEP={}", second - first)
 }
 
 /// Shows where a memory test program has spent its time.

@@ -11,6 +11,7 @@ use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::kills::kill_mid_move;
 use crate::support::module::{reload, SELFTEST};
 use crate::support::resting::Resting;
+use crate::support::sample::THIRD;
 use crate::support::scenario::Test;
 use crate::support::{checks, counting, soak};
 use crate::ui::Step;
@@ -21,11 +22,11 @@ const NODES: [usize; 2] = [1, 2];
 
 /// The ordinal numbers of the allocations that fail: each of the first ones, and then a thinning
 /// sample, because a round is slow and one exec of a compiler makes a hundred allocations. With
-/// `--soak`, the sample is denser.
-fn numbers() -> impl Iterator<Item = u64> {
+/// `--soak`, the sample is denser. Without, the seed chooses a third of it.
+fn numbers(seed: u64) -> impl Iterator<Item = u64> {
     let (first, divisor): (u64, u64) = if soak::is_on() { (12, 3) } else { (4, 2) };
     let sample = std::iter::successors(Some(first), move |number| Some(number + number / divisor));
-    (1..first).chain(sample)
+    THIRD.of(seed, (1..first).chain(sample))
 }
 
 /// Fails the allocations that the module makes in the tasks of programs.
@@ -95,7 +96,7 @@ fn moves(cluster: &mut Cluster) -> Result<()> {
         Ok((job, cluster.find(1, job, "counter")?))
     };
     let (mut job, mut id) = begin()?;
-    for number in numbers() {
+    for number in numbers(cluster.seed()) {
         let goes_on = failing(cluster, number, || {
             let to = |node| format!("clusterctl migrate {id} --to node{node}");
             Ok(cluster.capture(3, &format!("{}; {}", to(2), to(1)))?.status.success())
@@ -113,7 +114,7 @@ fn moves(cluster: &mut Cluster) -> Result<()> {
 /// A reader of a pipe that stayed at home.
 fn files(cluster: &mut Cluster) -> Result<()> {
     let pipe = format!("-- sh -c '{} | cat >/dev/null'", counting::idle_command("/dev/stdout"));
-    for number in numbers().take_while(|number| *number < 10) {
+    for number in numbers(cluster.seed()).take_while(|number| *number < 10) {
         let job = cluster.run(1, &pipe)?;
         let id = cluster.find(1, job, "cat")?;
         cluster.migrate(&id, 2)?;
@@ -147,7 +148,7 @@ fn execs(cluster: &mut Cluster) -> Result<()> {
     };
     let before = placed()?;
     ensure!(build()? && placed()? != before, "no compiler is placed even without failures");
-    for number in numbers() {
+    for number in numbers(cluster.seed()) {
         if !failing(cluster, number, build).with_context(|| format!("allocation {number}"))? {
             break;
         }

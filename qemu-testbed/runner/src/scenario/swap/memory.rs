@@ -4,7 +4,7 @@ use anyhow::{ensure, Result};
 
 use crate::build;
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
-use crate::support::module::{note_slow_cases, reload, SELFTEST, TEST_MAX_S};
+use crate::support::module::{failing_allocations, note_slow_cases, reload, SELFTEST, TEST_MAX_S};
 use crate::support::network::between;
 use crate::support::swap::{
     holds_nothing, lend_much, lend_on, owner_stat, recall, Swapped, MIB, SWAP_IN_MAX,
@@ -32,7 +32,8 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn swaptest(cluster: &Cluster, what: &str) -> Result<()> {
-    let line = format!("timeout {TEST_MAX_S} {PROGRAMS}/swaptest {what}");
+    let line =
+        format!("{} timeout {TEST_MAX_S} {PROGRAMS}/swaptest {what}", failing_allocations(cluster));
     let said = cluster.capture(1, &line)?;
     let (text, more) =
         (String::from_utf8_lossy(&said.stdout), String::from_utf8_lossy(&said.stderr));
