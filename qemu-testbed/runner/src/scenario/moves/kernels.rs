@@ -6,7 +6,8 @@ use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::support::homes::move_and_return;
 use crate::support::module::reload;
 use crate::support::resting::Resting;
-use crate::support::scenario::{long, Scenario};
+use crate::support::sample::THIRD;
+use crate::support::scenario::{long, Scenario, Test};
 use crate::support::scripts::play;
 use crate::support::swap::{lend_on, Swapped};
 use crate::support::upgrades::{boot_other_release, build_other_release};
@@ -115,9 +116,13 @@ fn mixed(cluster: &mut Cluster) -> Result<()> {
     ensure!(said.contains("(kernel-differs)"), "the refusal does not name the kernel: {said}");
     job.finish()?;
 
-    play(cluster, "support/servers.py tour redis")?;
-    play(cluster, "address/cases.py streams_continue_on_every_node")?;
-    move_and_return(cluster)?;
+    // These repeat other scenarios.
+    let repeats: [Test; 3] = [
+        |cluster| play(cluster, "support/servers.py tour redis"),
+        |cluster| play(cluster, "address/cases.py streams_continue_on_every_node"),
+        move_and_return,
+    ];
+    THIRD.of(cluster.seed(), repeats).try_for_each(|repeat| repeat(cluster))?;
     cluster.kill(2)?;
     cluster.start(2)
 }
