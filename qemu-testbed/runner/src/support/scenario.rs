@@ -3,7 +3,6 @@
 use anyhow::Result;
 
 use super::cluster::Cluster;
-use crate::instance::control::Balance;
 
 /// One scenario.
 #[derive(Clone, Copy)]
@@ -14,8 +13,6 @@ pub(crate) struct Scenario {
     pub run: Test,
     /// Whether it is in the quick set, which CI runs.
     pub quick: bool,
-    /// The configuration that the cluster gets before the test starts.
-    pub balance: Balance,
     /// Whether node1 has a package, a group and a mount that the others lack.
     pub are_unlike: bool,
     /// Whether it needs the cluster that has the programs disk, and the memory for those.
@@ -25,10 +22,9 @@ pub(crate) struct Scenario {
 }
 
 impl Scenario {
-    /// Runs it with the `[balance]` table of a new installation. Changing the table restarts the
-    /// daemons, so such scenarios should be listed next to each other.
+    /// States the default, which is the configuration of a new installation.
     pub(crate) const fn packaged(self) -> Self {
-        Self { balance: Balance::All, ..self }
+        self
     }
 
     /// Runs it on equal nodes, which earlier releases and lenders demand.
@@ -50,13 +46,5 @@ pub(crate) const fn quick(name: &'static str, run: Test) -> Scenario {
 
 /// A scenario that runs only by name or with `--all`.
 pub(crate) const fn long(name: &'static str, run: Test) -> Scenario {
-    Scenario {
-        name,
-        run,
-        quick: false,
-        balance: Balance::Asked,
-        are_unlike: true,
-        has_programs: false,
-        prepare: || Ok(()),
-    }
+    Scenario { name, run, quick: false, are_unlike: true, has_programs: false, prepare: || Ok(()) }
 }

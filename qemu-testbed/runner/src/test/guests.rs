@@ -12,8 +12,8 @@ use anyhow::{anyhow, Context, Result};
 
 use super::results::Record;
 use super::select::SOAK;
-use super::shards;
 use super::tally::{announce, Tally};
+use super::{configuration, shards};
 use crate::cli;
 use crate::given::Stopwatch;
 use crate::image::template::Shape;
@@ -82,7 +82,7 @@ struct Group {
 
 /// All scenarios, by the kind of cluster that they need.
 fn groups(seed: u64) -> [Group; 6] {
-    let (payload, encryption, balance) = (Payload::LastBuild, Encryption::Plain, Balance::Asked);
+    let (payload, encryption, balance) = (Payload::LastBuild, Encryption::Plain, Balance::All);
     let usual = Spec { size: SIZE, seed, payload, encryption, balance, are_unlike: true };
     // Under emulation, the debug kernel cannot bring up more than ten CPUs in time.
     let nodes = if image::kernel() == Kernel::Debug { 2 } else { SIZE.nodes };
@@ -202,8 +202,8 @@ impl Plan {
         while let Some(mut group) = self.next_group() {
             while !group.scenarios.is_empty() && lock(tally).may_continue() {
                 kept = None;
-                let Scenario { balance, are_unlike, .. } = *group.scenarios[0];
-                let spec = Spec { balance, are_unlike, ..group.spec };
+                let Scenario { name, are_unlike, .. } = *group.scenarios[0];
+                let spec = Spec { balance: configuration::of(name), are_unlike, ..group.spec };
                 let Some(mut cluster) = self.start(dir, spec, tally)? else { break };
                 let records = run_on(dir, &mut cluster, &mut group, self.clusters, tally);
                 let passed = records.iter().all(|record| record.failures.is_empty());
@@ -333,7 +333,7 @@ fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, limit: Durati
         late
     });
     let result = unlike::configure(cluster.instance(), scenario.are_unlike)
-        .and_then(|()| balancer::configure(cluster, scenario.balance))
+        .and_then(|()| balancer::configure(cluster, configuration::of(scenario.name)))
         .and_then(|()| (scenario.run)(cluster));
     drop(end);
     if watchdog.join().unwrap_or(false) {

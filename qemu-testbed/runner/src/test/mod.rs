@@ -5,6 +5,7 @@
 mod ahead;
 mod changed;
 mod checks;
+mod configuration;
 mod guests;
 mod lintian;
 mod results;
