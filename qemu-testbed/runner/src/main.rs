@@ -37,6 +37,7 @@ use build::Purpose;
 use cli::{Cli, Command, Files, NodeName};
 use holon_switch as switch;
 use host::Consent;
+use image::Contents;
 use instance::client::Instance;
 use instance::control::{Balance, Boot, NodeState, Status};
 use instance::up::{self, Payload, Size, Spec};
@@ -57,7 +58,9 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {
-    image::choose_preload(cli.preloads());
+    if cli.preloads() {
+        image::choose_contents(Contents::Preloaded);
+    }
     let dir = cli.dir.unwrap_or_else(place::default_instance);
     let kernel = if cli.hardware { image::Kernel::Hardware } else { cli.kernel };
     image::choose(kernel);
@@ -149,6 +152,7 @@ fn note_files(files: Files) {
 
 fn reload(dir: &Path) -> Result<()> {
     let mut instance = Instance::open(dir)?;
+    image::choose_contents(instance.config.image.contents);
     build::prefer_incremental();
     let (image, packages) = build::all(Consent::Ask)?;
     reload::run(&mut instance, &image, &packages)
@@ -174,7 +178,11 @@ fn up(dir: &Path, args: &cli::Up) -> Result<()> {
         (false, true) => Payload::LastBuild,
         (false, false) => Payload::Holon,
     };
-    build::choose(if args.no_build { build::last_purpose() } else { Purpose::Trial });
+    let purpose = if args.no_build { build::last_purpose() } else { Purpose::Trial };
+    build::choose(purpose);
+    if purpose == Purpose::Trial {
+        image::choose_contents(Contents::Lean);
+    }
     note_files(args.files);
     if args.yes {
         host::prepare(Consent::Given)?;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
 use anyhow::{bail, Context, Result};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,33 @@ use crate::{environment, host, process};
 const VERSION: &str = "3";
 /// The disk's size; blocks that nothing was written to take no room.
 const DISK_GB: u32 = 8;
+/// The paths that a lean disk lacks. The module is built in the root itself.
+const TOOLCHAIN: &str = "usr/bin/cargo usr/bin/rust* usr/lib/rustlib usr/src/rustc-* \
+    usr/lib/*/librustc_driver* usr/lib/*/libLLVM* usr/lib/*/libclang*";
+
+/// What the guests have on their disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Contents {
+    /// The root without the Rust toolchain, which is over a third of it.
+    Lean,
+    /// The whole root.
+    #[default]
+    Whole,
+    /// The root and the large packages of the long scenarios.
+    Preloaded,
+}
+
+/// What this process was told to use.
+static CONTENTS: OnceLock<Contents> = OnceLock::new();
+
+/// Chooses the disk of all guests of this process. The first choice holds.
+pub(crate) fn choose_contents(contents: Contents) {
+    CONTENTS.get_or_init(|| contents);
+}
+
+fn contents() -> Contents {
+    *CONTENTS.get_or_init(Contents::default)
+}
 
 /// What QEMU needs to boot a guest.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -30,6 +58,9 @@ pub(crate) struct Image {
     /// Whether its kernel boots with slab debugging and KFENCE.
     #[serde(default)]
     pub slab_debug: bool,
+    /// What its disk has.
+    #[serde(default)]
+    pub contents: Contents,
 }
 
 impl Image {
@@ -84,28 +115,28 @@ pub(crate) fn ssh_key() -> Result<PathBuf> {
 
 /// The image of the present recipe, made if it is not there.
 pub(crate) fn ensure() -> Result<Image> {
-    ensure_of(super::root_with(super::kernel())?, index_module, super::is_preloaded())
+    ensure_of(super::root_with(super::kernel())?, index_module, contents())
 }
 
 /// The image with this kernel, whichever was chosen.
 pub(crate) fn ensure_with(kernel: super::Kernel) -> Result<Image> {
-    ensure_of(super::root_with(kernel)?, index_module, false)
+    ensure_of(super::root_with(kernel)?, index_module, Contents::Whole)
 }
 
 /// The same of a plain machine.
 pub(crate) fn ensure_plain() -> Result<Image> {
-    ensure_of(root::ensure_plain()?, |_| Ok(()), false)
+    ensure_of(root::ensure_plain()?, |_| Ok(()), Contents::Whole)
 }
 
 /// The image with the kernel that a plain machine gets when it upgrades.
 pub(crate) fn ensure_upgraded_plain() -> Result<Image> {
-    ensure_of(super::kernels::upgraded_plain()?, |_| Ok(()), false)
+    ensure_of(super::kernels::upgraded_plain()?, |_| Ok(()), Contents::Whole)
 }
 
 fn ensure_of(
     root: root::Root,
     prepare: fn(&root::Root) -> Result<()>,
-    preload: bool,
+    contents: Contents,
 ) -> Result<Image> {
     let public_key = ssh_key()?.with_extension("pub");
     let recipe = place::recipe();
@@ -113,17 +144,19 @@ fn ensure_of(
     key.add(VERSION).add(&root.key).add(&root.kernel);
     key.add_tree(&recipe.join("overlay"))?.add_tree(&recipe.join("init"))?;
     key.add_tree(&recipe.join(initramfs::STALE_INT3))?;
-    if preload {
-        key.add(extras::PRELOADED);
-    }
+    match contents {
+        Contents::Lean => key.add(TOOLCHAIN),
+        Contents::Whole => &mut key,
+        Contents::Preloaded => key.add(extras::PRELOADED),
+    };
     let key = key.add_tree(&public_key)?.finish();
     let dir = place::cache()?.join(format!("image-{key}"));
-    let image = Image { dir, key, root, slab_debug: false };
+    let image = Image { dir, key, root, slab_debug: false, contents };
     let _lock = place::lock("image")?;
     if !image.dir.exists() {
         host::require_root("making the guest's disk")?;
         prepare(&image.root)?;
-        make(&image, preload)?;
+        make(&image)?;
     }
     Ok(image)
 }
@@ -140,7 +173,7 @@ pub(crate) fn discard() -> Result<()> {
     Ok(())
 }
 
-fn make(image: &Image, preload: bool) -> Result<()> {
+fn make(image: &Image) -> Result<()> {
     let step = Step::start("make the guest's disk and initramfs (once)");
     let root = &image.root.path;
     let half_made = image.dir.with_extension("part");
@@ -157,17 +190,23 @@ fn make(image: &Image, preload: bool) -> Result<()> {
     initramfs::write(&image.root, &half_made.join("initramfs.cpio"))?;
 
     let disk = half_made.join("disk.raw");
-    if preload {
-        let copy = half_made.join("root");
-        extras::preload(root, &copy)?;
-        write_disk(&copy, "root", &disk)?;
-        fs::remove_dir_all(copy)?;
-    } else {
-        write_disk(root, "root", &disk)?;
-    }
+    let copy = half_made.join("root");
+    let files = match image.contents {
+        Contents::Lean => without_toolchain(root, &copy).map(|()| &copy)?,
+        Contents::Whole => root,
+        Contents::Preloaded => extras::preload(root, &copy).map(|()| &copy)?,
+    };
+    write_disk(files, "root", &disk)?;
+    root::remove(&copy)?;
     fs::rename(&half_made, &image.dir)?;
     step.done();
     Ok(())
+}
+
+/// Creates `copy` with hard links to the other files of a root.
+fn without_toolchain(root: &Path, copy: &Path) -> Result<()> {
+    let script = format!(r#"cp -al "$0" "$1"; cd "$1"; rm -rf {TOOLCHAIN}"#);
+    process::output(Command::new("sh").args(["-ec", &script]).arg(root).arg(copy)).map(drop)
 }
 
 /// Adds what the testbed needs to boot a root and log in: the overlay, the keys and the user.
@@ -234,4 +273,24 @@ fn index_module(root: &root::Root) -> Result<()> {
     fs::remove_file(source_path)?;
     fs::remove_file(placeholder)?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_copy_loses_the_toolchain() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let (root, copy) = (dir.path().join("root"), dir.path().join("copy"));
+        let files = ["usr/bin/gcc", "usr/bin/rustc", "usr/lib/x86_64-linux-gnu/libLLVM.so.19.1"];
+        for file in files.map(|file| root.join(file)) {
+            fs::create_dir_all(file.parent().context("no parent")?)?;
+            fs::write(file, "")?;
+        }
+        without_toolchain(&root, &copy)?;
+        assert_eq!(files.map(|file| root.join(file).exists()), [true; 3]);
+        assert_eq!(files.map(|file| copy.join(file).exists()), [true, false, false]);
+        Ok(())
+    }
 }

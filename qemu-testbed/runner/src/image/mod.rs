@@ -18,6 +18,7 @@ use std::sync::OnceLock;
 
 use anyhow::Result;
 use clap::ValueEnum;
+pub(crate) use disk::{choose_contents, Contents};
 
 use crate::host::{self, Consent};
 use crate::node::emulator::Emulator;
@@ -94,17 +95,6 @@ pub(crate) fn enable_slab_debug() {
 /// Whether the scenarios that ask for slab debugging and KFENCE get them.
 pub(crate) fn has_slab_debug() -> bool {
     SLAB_DEBUG.load(Ordering::Relaxed)
-}
-
-static PRELOAD: AtomicBool = AtomicBool::new(false);
-
-/// Chooses whether the guests of this process have the large test packages on their disk.
-pub(crate) fn choose_preload(is_on: bool) {
-    PRELOAD.store(is_on, Ordering::Relaxed);
-}
-
-fn is_preloaded() -> bool {
-    PRELOAD.load(Ordering::Relaxed)
 }
 
 /// The root with this kernel, made if it is not there.
