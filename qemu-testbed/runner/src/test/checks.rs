@@ -110,8 +110,10 @@ fn unit(option: Option<&str>) -> Result<Record> {
     let started = Instant::now();
     let mut command = Command::new("cargo");
     command.current_dir(place::repo()).args(UNIT).args(option);
-    let mut child = command.stdout(Stdio::piped()).spawn().context("run cargo")?;
-    let stdout = child.stdout.take().context("no pipe")?;
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().context("run cargo")?;
+    let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).context("no pipe")?;
+    let skips = std::thread::spawn(move || pass_on_errors(BufReader::new(stderr)));
     let (mut passed, mut failures) = (0, Vec::new());
     for line in BufReader::new(stdout).lines() {
         let line = line?;
@@ -127,7 +129,21 @@ fn unit(option: Option<&str>) -> Result<Record> {
         failures.push(format!("cargo test: {status}"));
     }
     let seconds = started.elapsed().as_secs_f64();
-    Ok(Record { name: "unit".to_owned(), seed: None, passed, failures, seconds })
+    let skips = skips.join().ok().context("cannot read the error output of the tests")?;
+    // To the harness, a test that has returned early has passed.
+    let passed = passed.saturating_sub(skips.len());
+    Ok(Record { name: "unit".to_owned(), seed: None, passed, failures, skips, seconds })
+}
+
+/// Prints the tests' error output, and returns what `holon_simkit::privileges::skip` has reported.
+fn pass_on_errors(output: impl BufRead) -> Vec<String> {
+    let lines = output.split(b'\n').map_while(Result::ok);
+    let skip_in = |line: Vec<u8>| {
+        let line = String::from_utf8_lossy(&line);
+        eprintln!("{line}");
+        Some(line.split_once("SKIPPED ")?.1.to_owned())
+    };
+    lines.filter_map(skip_in).collect()
 }
 
 /// Reads the number of passes from `test result: ok. 12 passed; 0 failed; …`.
@@ -139,6 +155,12 @@ fn passes(line: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_skipped_test_is_found_among_other_output() {
+        let output = b"warning \xff\nSKIPPED disks::full: it needs root\nRunning tests\n";
+        assert_eq!(pass_on_errors(&output[..]), ["disks::full: it needs root"]);
+    }
 
     #[test]
     fn every_check_says_what_it_needs() {

@@ -26,6 +26,9 @@ pub(super) struct Record {
     pub passed: usize,
     /// One entry per case that failed.
     pub failures: Vec<String>,
+    /// The cases that the host lacks a facility for, with the reasons. They are not in `passed`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skips: Vec<String>,
     pub seconds: f64,
 }
 

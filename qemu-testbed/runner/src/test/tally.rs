@@ -175,6 +175,8 @@ impl Tally {
                 }
             }
         }
+        let skips = Vec::from_iter(self.records.iter().flat_map(|record| &record.skips));
+        skips.iter().for_each(|skip| println!("skipped: {skip}"));
         if let Some(results) = &self.results {
             println!("results of this commit: {}", results.path.display());
         }
@@ -189,7 +191,10 @@ impl Tally {
             println!("{} not run{advice}", self.not_run);
         }
         let (passed, failed) = self.totals();
-        println!("{passed} passed, {failed} failed");
+        match skips.len() {
+            0 => println!("{passed} passed, {failed} failed"),
+            skipped => println!("{passed} passed, {failed} failed, {skipped} skipped"),
+        }
     }
 }
 
@@ -207,7 +212,7 @@ pub(super) fn announce(
         Some(error) => println!("test {name} ... FAILED ({seconds:.1} s)\n{error}"),
     }
     let passed = usize::from(failures.is_empty());
-    Record { name: name.to_owned(), seed, passed, failures, seconds }
+    Record { name: name.to_owned(), seed, passed, failures, skips: Vec::new(), seconds }
 }
 
 #[cfg(test)]
