@@ -7,6 +7,7 @@
  * ->write_iter(), which can thus tell read(2) from pread(2), and stores it back unchanged.
  */
 #include <linux/file.h>
+#include <linux/sched/mm.h>
 #include <linux/splice.h>
 #include <linux/uio.h>
 
@@ -58,6 +59,19 @@ static bool holonfs_needs_own_append(const struct kiocb *iocb, const struct iov_
 		iov_iter_count(from) > HOLONFS_CHUNK_PAGES * PAGE_SIZE);
 }
 
+/*
+ * Without the new position, a later write could overwrite the append. A program might repeat it
+ * after an error, so a lack of memory is outwaited.
+ */
+static int holonfs_follow_append(struct file *proxy, loff_t end)
+{
+	loff_t rc;
+
+	while ((rc = vfs_llseek(proxy, end, SEEK_SET)) == -ENOMEM && !fatal_signal_pending(current))
+		memalloc_retry_wait(GFP_KERNEL);
+	return min(rc, 0);
+}
+
 ssize_t holonfs_shared_write(struct file *proxy, struct kiocb *iocb, struct iov_iter *from)
 {
 	struct inode *inode = file_inode(iocb->ki_filp);
@@ -67,8 +81,7 @@ ssize_t holonfs_shared_write(struct file *proxy, struct kiocb *iocb, struct iov_
 	if (holonfs_needs_own_append(iocb, from)) {
 		own.ki_pos = 0;
 		rc = holonfs_file_fops.write_iter(&own, from);
-		/* Without the new position, a later write could overwrite this one. */
-		return rc > 0 ? min(vfs_llseek(proxy, own.ki_pos, SEEK_SET), 0) ?: rc : rc;
+		return rc > 0 ? holonfs_follow_append(proxy, own.ki_pos) ?: rc : rc;
 	}
 	rc = holon_proxy_disk_io(proxy, from, -1);
 	/* The home's recall may arrive after the reply. */
