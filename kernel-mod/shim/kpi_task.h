@@ -288,7 +288,9 @@ void kpi_park_quiesce(void); /* no call is on any stack any more */
 bool kpi_vfork_has_waiter(void); /* the caller is such a child, and its waiter is known */
 int kpi_vfork_interrupt(struct task_struct *child); /* its waiter runs task work, and waits on */
 int kpi_vfork_wait(struct task_struct *child); /* own: waits for it before user mode */
+void kpi_vfork_ignore_parent_exec(void); /* own; the parent must not have run yet */
 void kpi_vfork_set_exit_signal(u8 signal); /* own, in the main thread of the child */
+bool kpi_vfork_shares_dumpable(void);
 /*
  * Own. On some kernels, threads that kapi_parked() has ended exit only during this call, which then
  * waits killably until `staying` are left. Except for the caller, those must remain parked.

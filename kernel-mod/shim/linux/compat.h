@@ -118,6 +118,8 @@ static inline bool holon_device_faults_can_livelock(void)
 #if __has_include(<linux/sched/exec_state.h>) /* 7.2 */
 #include <linux/sched/exec_state.h>
 
+#define HOLON_DUMPABLE_IN_MM false
+
 static inline u32 holon_dumpable_get(struct task_struct *task)
 {
 	guard(rcu)();
@@ -129,6 +131,8 @@ static inline u32 holon_dumpable_exchange(u32 dumpable)
 	return xchg(&rcu_dereference_protected(current->exec_state, true)->dumpable, dumpable);
 }
 #else
+#define HOLON_DUMPABLE_IN_MM true
+
 static inline u32 holon_dumpable_get(struct task_struct *task)
 {
 	guard(task_lock)(task);

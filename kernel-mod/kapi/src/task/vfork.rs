@@ -24,7 +24,20 @@ pub fn wait_for(_own: &CurrentTask, child: &Task) -> Result {
     Errno::check(unsafe { raw::kpi_vfork_wait(child.as_raw()) }).map(drop)
 }
 
-/// Sets the signal that the exit of the calling process raises in its parent.
+/// Lets the caller keep its exit signal although its parent has executed a restored image. The
+/// parent's program must not have run yet, because it could have executed a privileged one.
+pub fn ignore_parent_exec(_own: &CurrentTask) {
+    // SAFETY: `_own` proves that the caller is a user task.
+    unsafe { raw::kpi_vfork_ignore_parent_exec() }
+}
+
+/// Whether this kernel has one dumpable flag for all users of an address space.
+pub fn shares_dumpable() -> bool {
+    // SAFETY: no condition on the caller.
+    unsafe { raw::kpi_vfork_shares_dumpable() }
+}
+
+/// Sets the signal that the exit of the calling process raises in a parent that still waits.
 pub fn set_exit_signal(_own: &CurrentTask, signal: u8) {
     // SAFETY: `_own` proves that the caller is a user task; the shim checks the signal.
     unsafe { raw::kpi_vfork_set_exit_signal(signal) }

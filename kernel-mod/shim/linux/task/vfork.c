@@ -16,6 +16,7 @@
 #include <linux/sched/task.h>
 #include <linux/slab.h>
 
+#include "../compat.h"
 #include "kpi.h"
 #include "task_work.h"
 #include "vfork.h"
@@ -183,14 +184,27 @@ int kpi_vfork_wait(struct task_struct *child)
 	return rc;
 }
 
+/* The exec of the parent's image would otherwise turn the exit signal into SIGCHLD. */
+void kpi_vfork_ignore_parent_exec(void)
+{
+	guard(rcu)();
+	current->parent_exec_id = READ_ONCE(rcu_dereference(current->real_parent)->self_exec_id);
+}
+
+/* A parent stops waiting before it gives up its children, whose next parent expects SIGCHLD. */
 void kpi_vfork_set_exit_signal(u8 signal)
 {
-	if (signal == SIGCHLD || !valid_signal(signal) || !thread_group_leader(current))
+	if (!valid_signal(signal) || !thread_group_leader(current))
 		return;
-	guard(rcu)();
-	/* The exec of the parent's image would otherwise turn the signal into SIGCHLD. */
-	current->parent_exec_id = READ_ONCE(rcu_dereference(current->real_parent)->self_exec_id);
-	WRITE_ONCE(current->exit_signal, signal);
+	task_lock(current);
+	if (current->vfork_done)
+		WRITE_ONCE(current->exit_signal, signal);
+	task_unlock(current);
+}
+
+bool kpi_vfork_shares_dumpable(void)
+{
+	return HOLON_DUMPABLE_IN_MM;
 }
 
 /*

@@ -329,7 +329,6 @@ impl ParkedThread {
         }
         incoming.let_surrogate_run(member);
         vfork::release(current, incoming, member);
-        current.set_dumpable(manifest.creds.dumpable.into());
         current.set_mask(thread.blocked);
         member.progress.lock().runs = true;
         member.threads.wake_all();

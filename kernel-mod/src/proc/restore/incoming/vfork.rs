@@ -68,9 +68,13 @@ pub(crate) fn borrow(bprm: &Bprm<'_>, incoming: &Incoming, member: &Member) -> R
     bprm.begin_in(member.manifest.task.personality, &lender.task()?)
 }
 
-/// Has the calling thread wait for its child before it runs, if it was in a `vfork`.
+/// Has the calling thread wait for its child before it runs, if it was in a `vfork`. Every thread
+/// calls this before the commit.
 #[inline(never)]
 pub(crate) fn resume_wait(current: &CurrentTask, incoming: &Incoming, member: &Member) -> Result {
+    if member.memory().is_ok_and(|it| it.vfork.is_some()) {
+        vfork::ignore_parent_exec(current);
+    }
     let is_awaited = |child: &&Member| {
         child.memory().is_ok_and(|it| it.vfork.is_some_and(|it| it.waiter == Pid(current.id())))
     };
@@ -78,14 +82,16 @@ pub(crate) fn resume_wait(current: &CurrentTask, incoming: &Incoming, member: &M
     child.map_or(Ok(()), |child| vfork::wait_for(current, &child.task()?))
 }
 
-/// Completes a child after the commit. Its lender resumes first, which could otherwise make the
-/// address space dumpable again after the borrower has changed its user.
+/// Completes a process after the commit. A lender resumes before its borrower, and sets a dumpable
+/// flag that they share. Either could otherwise undo the other's change of user.
 pub(crate) fn release(current: &CurrentTask, incoming: &Incoming, member: &Member) {
     if let Some(state) = member.memory().ok().and_then(|it| it.vfork) {
         vfork::set_exit_signal(current, state.exit_signal);
     }
-    if let Some(lender) = lender(incoming, member) {
-        lender.wait_until_it_runs();
+    let lender = lender(incoming, member);
+    lender.into_iter().for_each(Member::wait_until_it_runs);
+    if lender.is_none() || !vfork::shares_dumpable() {
+        current.set_dumpable(member.manifest.creds.dumpable.into());
     }
 }
 
