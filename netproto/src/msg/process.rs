@@ -56,7 +56,8 @@ impl Scope {
     /// The other members of a surrogate's group.
     pub const REST_OF_GROUP: Self = Self(3);
     /// The members of a process group that no surrogate passes its signals to. The signal 0 fails
-    /// with `EBUSY` while one is moving.
+    /// with `EBUSY` while one is moving, and with `EXDEV` if the surrogate that is left out gets
+    /// its signals from another.
     pub const MEMBERS: Self = Self(4);
 }
 

@@ -150,7 +150,10 @@ impl Signal {
         if self.request.scope == Scope::GROUP {
             if reaches_all(job) {
                 let members = self.for_members()?;
-                return members.spread(&members.other_nodes()?, pid.0);
+                match members.other_nodes() {
+                    Err(Errno::EXDEV) => {}
+                    nodes => return members.spread(&nodes?, pid.0),
+                }
             }
             if groups::link(job, pid.0).is_some() {
                 return self.raise();
@@ -192,7 +195,10 @@ impl Signal {
                 false => members.spread(&nodes, here).map(Some),
             }
         };
-        self.for_members().and_then(send).transpose()
+        match self.for_members().and_then(send) {
+            Err(Errno::EXDEV) => Some(self.send()),
+            sent => sent.transpose(),
+        }
     }
 
     /// Addresses it to all members of its group. The caller's own tree gets it directly.
@@ -203,18 +209,24 @@ impl Signal {
         Ok(self.addressed(Scope::MEMBERS, groups::id_in_job(job, here)?, within))
     }
 
-    /// The other nodes that have members. `EBUSY` after a pause, if some are moving.
+    /// The other nodes that have members. `EBUSY` after a pause, if some are moving. `EXDEV` if a
+    /// requested move has split the caller's tree off another, which has to pass it up.
     #[inline(never)]
     fn other_nodes(&self) -> Result<Vec<Slot>> {
         let (probe, own) = (Self { number: 0, ..*self }, net::own_slot());
         let mut is_busy = probe.raise() == Err(Errno::EBUSY);
+        let mut is_split_off = false;
         let has_members = |slot: &Slot| {
             let result = probe.send_to(*slot);
             is_busy |= matches!(result, Err(Errno::EBUSY | Errno::ENOMEM | Errno::ERESTARTSYS));
+            is_split_off |= result == Err(Errno::EXDEV);
             !matches!(result, Err(Errno::ESRCH | Errno::EIO))
         };
         let others = Slot::all().filter(|it| Some(*it) != own && net::is_up(*it));
         let nodes = collected(others.filter(has_members).map(Ok))?;
+        if is_split_off {
+            return Err(Errno::EXDEV);
+        }
         let key = search::wait_key(0, self.to.pid.0);
         if is_busy && recall::pause(key, Delay::Moves).is_ok() {
             return Err(Errno::EBUSY);
@@ -298,11 +310,15 @@ impl Signal {
     #[inline(never)]
     fn raise_on_members(&self, except: Option<u32>) -> Result {
         let (job, group) = (self.to.job, self.to.pid.0);
+        let except = except.and_then(|it| search::find(GlobalPid::new(job.0, it)).ok());
+        let is_linked = |it: &Task| groups::link(job, it.group()).is_some();
+        if self.number == 0 && except.as_ref().is_some_and(is_linked) {
+            return Err(Errno::EXDEV);
+        }
         let moves = |(pid, task): &(u32, Task)| is_moving(GlobalPid::new(job.0, *pid), task);
         if self.number == 0 && groups::members(job, group).is_ok_and(|it| it.iter().any(moves)) {
             return Err(Errno::EBUSY);
         }
-        let except = except.and_then(|it| search::find(GlobalPid::new(job.0, it)).ok());
         let parts = groups::unlinked(job, group)?.into_iter();
         parts.map(|it| self.raise_on_part(it, except.as_ref())).fold(Err(Errno::ESRCH), either)
     }
