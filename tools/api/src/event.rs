@@ -63,6 +63,7 @@ kinds! {
     ServiceFailover "service-failover" "A service was restarted on another node."
     Overloaded "overloaded" "The node is overloaded, and hands a service over to another."
     VolumeDegraded "volume-degraded" "One copy of a mirrored volume is out of date."
+    VolumeBackup "volume-backup" "One copy of a mirrored volume is disconnected for a backup."
     VolumeSynced "volume-synced" "Both copies of a mirrored volume are current again."
     NotifyFailed "notify-failed" "`/etc/holon/notify` has failed, or must not be run."
     OutOfMemory "out-of-memory" "The kernel's OOM killer killed a process of the job."

@@ -132,7 +132,7 @@ pub struct VolumeRow {
     pub name: String,
     /// `disk` or `mirror`.
     pub kind: String,
-    /// `creating`, `ok`, `degraded`, or `repair` while `volume mount` has it.
+    /// `creating`, `ok`, `degraded`, `backup`, or `repair` while `volume mount` has it.
     pub state: String,
     /// Why it is not `ok`.
     pub problem: Option<String>,
