@@ -14,6 +14,7 @@ mod capacity;
 mod change;
 mod codec;
 mod commit;
+pub mod discard;
 mod entry;
 mod error;
 pub mod fs;

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{renameat_with, RenameFlags, CWD};
 use rustix::io::Errno;
 
+use crate::discard::remove_own;
+
 const PRIVATE: u32 = 0o600;
 const NAME_ATTEMPTS: u32 = 100;
 
@@ -21,7 +23,7 @@ const NAME_ATTEMPTS: u32 = 100;
 pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let name = path.with_extension("new");
     // An existing file would keep its mode.
-    let _ = fs::remove_file(&name);
+    let _ = remove_own(&name);
     let mut draft = Draft { file: create(&name, mode)?, path: name, is_kept: false };
     draft.file.write_all(bytes)?;
     draft.publish(path, Existing::Replace)
@@ -88,7 +90,7 @@ impl Draft {
             // NFS does not have the flag.
             Err(Errno::INVAL | Errno::NOSYS) => {
                 fs::hard_link(&self.path, target)?;
-                let _ = fs::remove_file(&self.path);
+                let _ = remove_own(&self.path);
             }
             renamed => renamed?,
         }
@@ -106,7 +108,7 @@ impl Draft {
 impl Drop for Draft {
     fn drop(&mut self) {
         if !self.is_kept {
-            let _ = fs::remove_file(&self.path);
+            let _ = remove_own(&self.path);
         }
     }
 }
