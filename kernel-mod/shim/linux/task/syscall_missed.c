@@ -5,6 +5,7 @@
  */
 #include <linux/file.h>
 #include <linux/hash.h>
+#include <linux/jhash.h>
 #include <linux/kprobes.h>
 #include <linux/magic.h>
 #include <linux/module.h>
@@ -60,8 +61,8 @@ static struct kprobe missed_probes[] = {
 /* How many are registered. Only the work item changes it. */
 static unsigned int missed_count;
 /*
- * The calls that are about to be made again unwatched, as the sum of a task's address and a call's
- * number. One that loses its slot is merely looked at again.
+ * Hashes of the calls that are about to be made again unwatched. One that loses its slot is merely
+ * looked at again.
  */
 static unsigned long missed_passes[1 << MISSED_PASS_BITS];
 
@@ -76,6 +77,12 @@ static unsigned long *missed_pass(void)
 	return &missed_passes[hash_ptr(current, MISSED_PASS_BITS)];
 }
 
+/* A signal handler may make the same call with other arguments first. */
+static unsigned long missed_hash(const struct kpi_syscall *call)
+{
+	return jhash2((const u32 *)call->args, 4, call->number) | (unsigned long)current->pid << 32;
+}
+
 static long missed_result(struct callback_head *work, struct pt_regs *regs)
 {
 	struct kpi_syscall call;
@@ -87,7 +94,7 @@ static long missed_result(struct callback_head *work, struct pt_regs *regs)
 	holon_syscall_read(regs, &call);
 	if (kapi_syscall_missed(&call, &result))
 		return result;
-	WRITE_ONCE(*missed_pass(), (unsigned long)current + call.number);
+	WRITE_ONCE(*missed_pass(), missed_hash(&call));
 	return -ERESTARTNOINTR;
 }
 
@@ -136,7 +143,7 @@ static int missed_on_call(struct kprobe *probe, struct pt_regs *unused)
 	if (!holon_job_balanced(current))
 		return 0;
 	holon_syscall_read(regs, &entered);
-	pass = (unsigned long)current + entered.number;
+	pass = missed_hash(&entered);
 	if (READ_ONCE(*missed_pass()) == pass && cmpxchg(missed_pass(), pass, 0) == pass)
 		return 0;
 	if (!kapi_syscall_watch(&entered, &watch) || holon_syscall_is_away() ||

@@ -82,8 +82,15 @@ pub(super) fn missed(current: &Current, call: &Syscall) -> Option<Result<u64>> {
             .map(|()| 0)
         }
         Need::Id(_, 1) => return None,
-        Need::Id(of, 0) => id_of(of, caller),
-        Need::Id(of, pid) => id_of(of, recaller.other(pid)),
+        Need::Id(of, pid) => {
+            let key = search::wait_key(call.number, pid);
+            let id = id_of(of, if pid == 0 { caller } else { recaller.other(pid) });
+            // The call is made again until a move of the process is over.
+            if id == Err(Errno::EBUSY) {
+                let _ = recall::pause(key, Delay::Return);
+            }
+            id
+        }
         Need::Task(id) => return recaller.wait(id, recaller.ask(Scope::THREAD, id)),
         Need::SetGroup { pid, group } => return recaller.wait(pid, recaller.set_group(pid, group)),
         Need::Directory(fd) => return recaller.signal_through(current, call, fd),

@@ -14,8 +14,9 @@ use holon_uapi::proc::{Kill, PROXY_SAVED_GID};
 use kapi::{
     alloc::collected,
     fs::client,
+    mm::page_fault::sleep_tick,
     task::{current::SigInfo, relatives::Rights, syscall_guard::Current, Task},
-    uaccess, Errno, Result,
+    thread, uaccess, Errno, Result,
 };
 use netproto::{
     msg::{
@@ -228,10 +229,11 @@ impl Signal {
             return Err(Errno::EXDEV);
         }
         let key = search::wait_key(0, self.to.pid.0);
-        if is_busy && recall::pause(key, Delay::Moves).is_ok() {
+        if !is_busy {
+            homeward::forget(key);
+        } else if recall::pause(key, Delay::Moves).is_ok() {
             return Err(Errno::EBUSY);
         }
-        homeward::forget(key);
         Ok(nodes)
     }
 
@@ -245,7 +247,13 @@ impl Signal {
             Err(Errno::EPERM | Errno::EINVAL) => result,
             Err(_) => Err(Errno::ESRCH),
         };
-        let sent = others.iter().map(|it| settled(self.send_to(*it)));
+        let send = |slot: &Slot| loop {
+            match self.send_to(*slot) {
+                Err(Errno::ENOMEM) if !thread::fatal_signal_pending() => sleep_tick(),
+                result => break settled(result),
+            }
+        };
+        let sent = others.iter().map(send);
         let result = either(sent.fold(Err(Errno::ESRCH), either), settled(self.raise()));
         match self.request.within.get() {
             0 => result,
