@@ -60,6 +60,8 @@ pub enum Request {
     Id(Membership, u32),
     /// A process whose parent is not on this node starts a group or session.
     Lead(Membership),
+    /// `setpgid` makes any other process the leader of a group.
+    StartGroup(u32),
     /// `setpgid` into an existing group.
     Join {
         /// The process.
@@ -236,6 +238,8 @@ fn set_group(pid: u32, group: u32, caller: &dyn Caller) -> Verdict {
     let leads = group == 0 || group == pid;
     if leads && pid == caller.pid() && !caller.has_parent_here() {
         forward(Request::Lead(Membership::Group))
+    } else if leads && is_id(pid) {
+        forward(Request::StartGroup(pid))
     } else if leads || !is_id(group) {
         Local
     } else {
@@ -305,7 +309,7 @@ mod tests {
     #[test]
     fn only_the_root_needs_its_surrogate_to_start_a_group() {
         assert_eq!(verdict("setpgid", &[0, 20]), forward(Request::Lead(Membership::Group)));
-        assert_eq!(verdict("setpgid", &[21, 0]), Local);
+        assert_eq!(verdict("setpgid", &[21, 0]), forward(Request::StartGroup(21)));
         assert_eq!(verdict("setpgid", &[21, 7]), forward(Request::Join { pid: 21, group: 7 }));
     }
 

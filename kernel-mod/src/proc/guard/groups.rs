@@ -9,7 +9,7 @@ use alloc::{sync::Arc, vec::Vec};
 use kapi::{alloc::collected, task::Task, Errno, Result};
 use netproto::{msg::process::Ids, GlobalPid, JobId};
 
-use super::{root_of, root_of_tree, search};
+use super::{root_of, root_of_tree, search, sessions};
 use crate::{
     job,
     proc::{
@@ -105,14 +105,15 @@ pub(crate) fn id_here(job: JobId, group: u32) -> Result<u32> {
 
 pub(super) fn session_in_job(job: JobId, task: &Task) -> Result<u32> {
     let session = task.session();
-    if session > ckpt::tree::INIT.0 {
+    if !sessions::is_in_substitute(task) {
         return Ok(session);
     }
-    let ids = match root_of(task.clone())? {
-        (_, Some(root)) => Some(ids_of_root(&root)?),
-        (orphan, None) => of_orphans(job, orphan.group()),
+    let group = match root_of(task.clone())? {
+        (_, Some(root)) => return Ok(ids_of_root(&root)?.session.get()),
+        (orphan, None) => orphan.group(),
     };
-    Ok(ids.map_or(session, |it| it.session.get()))
+    let of_exited_root = of_orphans(job, group).map(|it| it.session.get());
+    Ok(of_exited_root.or_else(|| sessions::of(GlobalPid::new(job.0, group))).unwrap_or(session))
 }
 
 /// The IDs of a process or surrogate on this node.

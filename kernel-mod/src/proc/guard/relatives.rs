@@ -25,7 +25,7 @@ use super::{
     caller::Guest,
     calling_program, groups,
     kill::{self, Signal},
-    root_of_tree, search,
+    root_of_tree, search, sessions,
 };
 use crate::{
     job,
@@ -44,6 +44,7 @@ pub(super) fn forward(current: &Current, call: &Syscall, request: Request) -> Ac
         Request::Signal { target, number, info } => call.signal(target, number, info),
         Request::Id(of, pid) => call.id(of, pid),
         Request::Lead(of) => call.lead(of),
+        Request::StartGroup(pid) => call.with_group(pid, |_| call.start_group(pid)),
         Request::Join { pid, group } => call.with_group(group, |here| call.join(pid, here)),
         Request::Wait(group) => {
             call.with_group(group, |here| call.run_with(0, here.wrapping_neg()))
@@ -227,6 +228,16 @@ impl Call<'_> {
             return Action::Run;
         }
         self.if_balanced(Verdict::PreferHome(Cause::JobControl))
+    }
+
+    /// The IDs of the caller's root must be known, so that this does not wait.
+    fn start_group(&self, group: u32) -> Action {
+        let job = self.process.job;
+        if let Some(own) = Task::current().ok().filter(sessions::is_in_substitute) {
+            let session = groups::session_in_job(job, &own);
+            let _ = session.and_then(|it| sessions::note(self.other(group), it));
+        }
+        Action::Run
     }
 
     /// Calls `then` with the ID that a process group has on this node.

@@ -21,6 +21,7 @@ use kapi::{
     task::{binfmt::Bprm, control_file, current::CurrentTask, MmInfo},
     Errno, Result,
 };
+use netproto::GlobalPid;
 use sched_migrate::Step;
 
 use super::{
@@ -32,6 +33,7 @@ use super::{
 use crate::{
     job::{self, list::Job},
     proc::{
+        guard::sessions,
         object::{
             fd::{copied, path, replaced},
             file_pages, held, layout, stores, vdso,
@@ -60,6 +62,7 @@ pub(crate) fn image(
     }
     let memory = member.memory()?;
     note_substitute(incoming, member)?;
+    note_session(incoming, member)?;
     // Do the steps that can fail before the point of no return.
     if incoming.pages() > memcg_max_pages() {
         return Err(Errno::ENOMEM);
@@ -116,6 +119,24 @@ fn note_substitute(incoming: &Incoming, member: &Member) -> Result {
         job::lock()?[&EXITED_GROUPS].add(process, group, Some(ids));
     }
     Ok(())
+}
+
+/// Asks the source for the session of a group that arrives in the init's.
+#[inline(never)]
+fn note_session(incoming: &Incoming, member: &Member) -> Result {
+    let (subject, process, task) = (&member.manifest.subject, member.process(), member.task()?);
+    let starts_group = subject.group_pid == process.pid || subject.is_group_leaderless;
+    let is_moved = |job: &Job| job.balance && !job.is_relocating();
+    if !starts_group
+        || !sessions::is_in_substitute(&task)
+        || incoming.checkpoint.is_some()
+        || !job::lock()?.jobs.get(process.job).is_ok_and(is_moved)
+    {
+        return Ok(());
+    }
+    // Without its source, the move is about to fail.
+    let Ok(ids) = rpc::query_ids(incoming.source, process) else { return Ok(()) };
+    sessions::note(GlobalPid::new(process.job.0, task.group()), ids.session.get())
 }
 
 /// Creates the shared memory of the tree, if this is its root.
