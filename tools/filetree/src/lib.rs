@@ -18,6 +18,7 @@ pub mod discard;
 mod entry;
 mod error;
 pub mod fs;
+mod held;
 mod inode;
 mod journal;
 mod keep;

@@ -368,7 +368,7 @@ impl<F: Fs> Store<F> {
     /// Deletes the entries that `retention` no longer covers, and returns them. If one cannot be
     /// deleted, the others still are.
     pub fn expire(&self, retention: &Retention) -> Result<Vec<Kept>> {
-        let (all, now) = (self.list()?, self.directory.fs.now().0);
+        let (all, now) = (self.expirable(retention)?, self.directory.fs.now().0);
         let mut total = all.iter().map(|it| it.bytes).fold(0, u64::saturating_add);
         let mut expired = Ok(Vec::new());
         let since =

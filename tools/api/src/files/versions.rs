@@ -6,7 +6,7 @@ use crate::arg::Arg;
 use crate::rows::List;
 use crate::{ApiError, Code};
 use holon_filetree::names::as_path;
-use holon_filetree::{Error, Kept, Outcome, Retention, Store, Time};
+use holon_filetree::{Error, Kept, Origin, Outcome, Retention, Store, Time};
 use jiff::Timestamp;
 use std::path::{Path, PathBuf};
 
@@ -70,14 +70,15 @@ impl Versions<'_> {
         let end = kept.time.0.saturating_add_unsigned(age.as_secs());
         let label = kept.origin.as_ref().map_or("kept by release 0.2.0", |it| &it.label);
         let state = if kept.is_unfinished { ", which has not finished" } else { "" };
+        let is_held = kept.origin.as_ref().is_some_and(Origin::is_held);
         KeptRow {
             node: self.node.into(),
             job: kept.job,
             directories: kept.origin.iter().map(|it| it.top.display().to_string()).collect(),
             bytes: Some(kept.bytes),
             time: Some(rfc3339(kept.time)),
-            expires: (!kept.is_unfinished).then(|| rfc3339((end, 0))),
-            limit_bytes: Some(bytes),
+            expires: (!kept.is_unfinished && !is_held).then(|| rfc3339((end, 0))),
+            limit_bytes: (!is_held).then_some(bytes),
             note: format!("{label}{state}"),
             ..Item::Versions(&kept.id).row()
         }
