@@ -2,12 +2,17 @@
 
 use super::host::Host;
 use super::report::Report;
+use crate::host::mounts;
+use crate::job::writes::RECORDED;
 use crate::kernel::huge_pages::{self, Mode, FALLBACKS};
 use crate::kernel::module::{self, series};
+use std::path::Path;
 
 /// The supported series. All after the last one are supported too.
 const SUPPORTED: [(u32, u32); 3] = [(6, 18), (7, 0), (7, 2)];
 pub(super) const OLDEST: (u32, u32) = SUPPORTED[0];
+/// It exists if the kernel has `CONFIG_FANOTIFY`.
+pub(super) const FANOTIFY: &str = "/proc/sys/fs/fanotify";
 /// The first series without the fallback [`huge_pages::FALLBACK`].
 const EVICTS_HUGE_PAGES: (u32, u32) = (7, 2);
 const OTHER_KERNEL: &str = "install and boot another kernel; on Debian 13, `apt install -t \
@@ -19,6 +24,7 @@ pub(super) fn check(host: &Host, report: &mut Report) {
         check_headers(host, &release, report);
         check_module(host, &release, report);
         check_remote_swap(host, &release, report);
+        check_record_of_writes(host, report);
     }
 }
 
@@ -119,6 +125,25 @@ fn check_remote_swap(host: &Host, release: &str, report: &mut Report) {
                  `always`, or use Linux {major}.{minor} or newer"
             ),
         ),
+    }
+}
+
+/// Reports where the daemon cannot record which files a job writes.
+fn check_record_of_writes(host: &Host, report: &mut Report) {
+    let effect = "a job that is rolled back continues in a copy";
+    let table = mounts::parse(&host.text("/proc/self/mountinfo").unwrap_or_default());
+    let above = table.iter().filter(|it| Path::new("/home").starts_with(&it.mount_point));
+    let kind = above.max_by_key(|it| &it.mount_point).map(|it| it.fs_type.as_str());
+    if !host.has(FANOTIFY) {
+        let text = format!(
+            "without CONFIG_FANOTIFY, {effect}, and a drain misses jobs that share closed files"
+        );
+        report.warn("writes", &text, OTHER_KERNEL);
+    } else if let Some(kind) = kind.filter(|it| !RECORDED.contains(it)) {
+        let text = format!("they are not recorded in /home, which is on {kind}, so {effect}");
+        report.warn("writes", &text, "none is needed; ext4, XFS and Btrfs have a record");
+    } else {
+        report.ok("writes", "the files that jobs write can be recorded");
     }
 }
 

@@ -41,6 +41,7 @@ impl Machine {
             .with(RELEASE, "6.18.15-amd64\n")
             .with(CONFIG, &(options() + "CONFIG_PREEMPT=y"))
             .with(HEADERS, "")
+            .with(kernel::FANOTIFY, "")
             .with("/proc/cpuinfo", "model\t: 1\nflags\t\t: fpu abm avx\n")
             .with("/etc/passwd", "root:x:0:0::/:\nsshd:x:105:99::/:\nanna:x:1000:1000::/:\n")
             .with(
@@ -116,6 +117,7 @@ fn assert_finds(report: &Report, level: Level, words: &str) {
 fn the_kernel_and_the_module_are_judged_without_loading_it() {
     let new = Machine::new;
     assert_finds(&new().check(), Level::Ok, "has all required options");
+    let mounts = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 0:9 / /home rw - nfs4 disk:/home rw";
     let lacking =
         options().replace("CONFIG_DEVICE_PRIVATE=y", "# CONFIG_DEVICE_PRIVATE is not set");
     for (machine, level, words) in [
@@ -130,6 +132,8 @@ fn the_kernel_and_the_module_are_judged_without_loading_it() {
         (new().with(RELEASE, "7.0.0-14-generic"), Level::Warning, " linux-headers-generic`"),
         (new().with(RELEASE, "7.2.1+deb13-cloud-amd64"), Level::Warning, "headers-cloud-amd64`"),
         (new().with(RELEASE, "7.1.2"), Level::Warning, "not been tested"),
+        (new().without(kernel::FANOTIFY), Level::Warning, "without CONFIG_FANOTIFY"),
+        (new().with("/proc/self/mountinfo", mounts), Level::Warning, "which is on nfs4"),
         (new().with("/run/systemd/container", "lxc"), Level::Failed, "is a container"),
         (new().with("/proc/sys/holon/fallbacks", "one two\n"), Level::Warning, "one, two"),
     ] {

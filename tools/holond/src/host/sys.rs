@@ -442,10 +442,11 @@ pub(crate) fn set_capabilities(
     Errno::result(result).map(drop)
 }
 
-/// Creates a fanotify group whose events carry no open files.
+/// Creates a fanotify group. If its events carry open files, these are for reading.
 pub(crate) fn fanotify_init(flags: u32) -> nix::Result<OwnedFd> {
+    let mode = (libc::O_NONBLOCK | libc::O_NOATIME | libc::O_CLOEXEC).cast_unsigned();
     // SAFETY: takes numbers only.
-    let fd = Errno::result(unsafe { libc::fanotify_init(flags, 0) })?;
+    let fd = Errno::result(unsafe { libc::fanotify_init(flags, mode) })?;
     // SAFETY: the descriptor is new, so nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
@@ -461,15 +462,4 @@ pub(crate) fn fanotify_mark(
     // SAFETY: the kernel only reads the string, which is static.
     let result = unsafe { libc::fanotify_mark(group, flags, mask, directory, c".".as_ptr()) };
     Errno::result(result).map(drop)
-}
-
-/// The ID of the cgroup in which a task runs or has exited.
-pub(crate) fn cgroup_of(pidfd: BorrowedFd<'_>) -> Option<u64> {
-    // The first version of `struct pidfd_info`, which begins with the mask and the cgroup.
-    let mut info = [0_u64; 8];
-    let request = nix::request_code_readwrite!(0xff, 11, size_of_val(&info));
-    info[0] = (libc::PIDFD_INFO_CGROUPID | libc::PIDFD_INFO_EXIT).into();
-    // SAFETY: the kernel accesses only as many bytes as the request says, which the array has.
-    Errno::result(unsafe { libc::ioctl(pidfd.as_raw_fd(), request, info.as_mut_ptr()) }).ok()?;
-    (info[0] & u64::from(libc::PIDFD_INFO_CGROUPID) != 0).then_some(info[1])
 }

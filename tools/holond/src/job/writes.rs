@@ -1,43 +1,44 @@
-//! Records which entries of this node's directories each job has written, and which of them others
-//! have written too. See `docs/internals/carried-directories.md`.
+//! Records which files of this node each job has written. See
+//! `docs/internals/carried-directories.md`.
 //!
-//! No function here may be called with the rights of a user, with which events cannot be resolved.
+//! No function here may be called with the rights of a user, with which events cannot be read.
 
 mod fanotify;
 mod history;
 mod journal;
-mod state;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
-pub(crate) use history::Author;
+pub(crate) use fanotify::RECORDED;
+pub(crate) use history::{id_of, Evidence, FileId};
 
 use super::stdio::fd_store;
 use super::Jobs;
 use crate::cluster::record::checkpoints::Stored;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::cgroup::{self, Instance};
-use crate::host::tasks;
-use fanotify::{mount_of, Group, Mount};
-use history::{path_of, History, Run, Time, SECOND};
+use crate::init::carried::is_reserved;
+use anyhow::{ensure, Result};
+use fanotify::{Event, Group};
+use history::{path_of, History, Run, Time, Usage, LONG_AGO};
 use journal::Journal;
 use nix::poll::{poll, PollFd, PollFlags};
-use nix::time::ClockId;
 use parking_lot::Mutex;
-use state::{is_for_users, now, read_clock, State};
-use std::fs::{self, File};
+use std::collections::{BTreeMap, HashMap};
+use std::fs;
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Below the state directory, a file for each job.
 const DIR: &str = "writes";
-/// How long events stay queued, so that the kernel merges the writes of a thread to one file.
+/// How long events stay queued, so that the kernel merges the writes of a process to one file.
 const GATHER_TIME: Duration = Duration::from_millis(50);
 const POLL_MS: u16 = 1000;
+/// The only part of `/run` that a job may carry.
+const SCREEN_SOCKETS: &str = "/run/screen";
 
 /// The parts of this node's disk in which a run works.
 pub(crate) enum Scope {
@@ -47,45 +48,43 @@ pub(crate) enum Scope {
     Originals(Vec<PathBuf>),
 }
 
-/// Why the daemon writes to an original.
+/// What a job has written to one directory since a checkpoint.
+pub(crate) struct Writes(Box<Lookup>);
+type Lookup = dyn Fn(&Path, FileId) -> Evidence + Send + Sync;
+
+/// Stands for the [`Evidence`] about an entry in a test.
+#[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
-    /// The writes count as the job's.
-    WriteBack,
-    /// The writes undo the job's.
-    Rollback,
+pub(crate) enum Author {
+    /// The job has written it.
+    Job,
+    /// The record has no event for it, and no gap.
+    Other,
+    /// The job has had it open for writing, or the record has a gap.
+    Unknown,
 }
 
-/// Who has changed the entries of one directory since a checkpoint.
-pub(crate) struct Writes(Box<Lookup>);
-type Lookup = dyn Fn(&Path, Time) -> Author + Send + Sync;
-
 impl Writes {
-    /// Who has changed an entry that differs from the checkpoint. `changed` is its ctime, or that
-    /// of its nearest ancestor if it is missing.
-    pub(crate) fn of(&self, relative: &Path, changed: (i64, i64)) -> Author {
-        (self.0)(relative, changed.0.saturating_mul(SECOND).saturating_add(changed.1))
+    /// The evidence about the file that has or had this path below the directory.
+    pub(crate) fn of(&self, relative: &Path, file: FileId) -> Evidence {
+        (self.0)(relative, file)
     }
 
     #[cfg(test)]
     pub(crate) fn fixed(authors: &[(&str, Author)], default: Author) -> Self {
         let all: Vec<_> = authors.iter().map(|(path, it)| (PathBuf::from(path), *it)).collect();
-        Self(Box::new(move |path, _| all.iter().find(|it| it.0 == path).map_or(default, |it| it.1)))
+        Self(Box::new(move |path, _| {
+            let author = all.iter().find(|it| it.0 == path).map_or(default, |it| it.1);
+            let (is_own, may_be_written) = (author == Author::Job, author != Author::Other);
+            Evidence { is_written: is_own, is_own, may_be_written }
+        }))
     }
 }
 
-/// While it exists, the writes of the thread that has created it are made for a job.
-#[must_use]
-pub(crate) struct Guard<'a>(&'a Recorder, i32);
-
-impl Drop for Guard<'_> {
-    fn drop(&mut self) {
-        let mut state = self.0 .0.state.lock();
-        state.read();
-        if let Some(index) = state.delegates.iter().rposition(|it| it.0 == self.1) {
-            state.delegates.remove(index);
-        }
-    }
+#[derive(Default)]
+struct State {
+    group: Option<Group>,
+    journals: BTreeMap<u32, Journal>,
 }
 
 struct Shared {
@@ -103,14 +102,59 @@ fn boot_id() -> String {
     procfs::sys::kernel::random::boot_id().unwrap_or_default()
 }
 
-/// Selects the mounts that have one of these directories.
-fn having(tops: &[PathBuf]) -> impl Fn(&[Mount], &Mount) -> bool + '_ {
-    |all, mount| tops.iter().filter_map(|top| mount_of(all, top)).any(|it| it.point == mount.point)
+fn now() -> Time {
+    let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    time.as_nanos().try_into().unwrap_or(Time::MAX)
 }
 
-fn run_of(instance: Instance, init: i32) -> Option<Run> {
-    let cgroup = cgroup::directories(instance).first()?.metadata().ok()?.ino();
-    Some(Run { instance, init, cgroup })
+/// Whether a job could carry this path. This excludes the daemon's own files.
+fn is_wanted(path: &Path) -> bool {
+    path.is_absolute() && (!is_reserved(path) || path.starts_with(SCREEN_SOCKETS))
+}
+
+/// Whether an ordinary job could carry something from this mount.
+fn is_for_users(point: &Path) -> bool {
+    is_wanted(&point.join("any")) || Path::new(SCREEN_SOCKETS).starts_with(point)
+}
+
+impl State {
+    /// Adds the queued events to the histories.
+    fn read(&mut self) {
+        let Self { group: Some(group), journals } = self else { return };
+        let mut jobs = HashMap::new();
+        for (job, journal) in journals.iter() {
+            jobs.extend(journal.history.head.mount_ids.iter().map(|mount| (*mount, *job)));
+        }
+        let is_complete = group.read(|Event { mount, file, path, is_write }| {
+            if let Some(journal) = jobs.get(&mount).and_then(|job| journals.get_mut(job)) {
+                let line = journal.history.note((file, &path), is_write, now());
+                journal.push(line);
+            }
+        });
+        for journal in journals.values_mut() {
+            match is_complete || journal.history.head.run.is_none() {
+                true => journal.write(),
+                false => journal.change(|history| history.lose(now())),
+            }
+        }
+    }
+
+    /// A job's journal with all events so far.
+    fn journal(&mut self, record: &JobRecord) -> Option<&mut Journal> {
+        self.read();
+        self.journals.get_mut(&record.job).filter(|it| it.history.head.started == record.started)
+    }
+
+    /// Watches the mount that has `path` for the job with this init, and returns its ID.
+    fn watch(&mut self, init: i32, path: &Path, points: &[(PathBuf, bool)]) -> Result<u64> {
+        let is_local = points.iter().rfind(|it| path.starts_with(&it.0)).is_some_and(|it| it.1);
+        ensure!(is_local, "its file system is not one of {}", RECORDED.join(", "));
+        let group = match self.group.take() {
+            Some(group) => group,
+            None => Group::new().inspect(|it| fd_store::keep_watch(it.0.as_fd()))?,
+        };
+        self.group.insert(group).watch(init, path)
+    }
 }
 
 impl Recorder {
@@ -119,65 +163,64 @@ impl Recorder {
         Self(Arc::new(Shared { directory, state, has_reader: AtomicBool::new(false) }))
     }
 
-    /// Makes sure that events are recorded for a job, and that `tops` are covered.
-    fn open<'a>(&self, state: &'a mut State, job: &JobRecord, tops: &[PathBuf]) -> &'a mut Journal {
-        state.read();
-        if let Some(old) = state.journals.get(&job.job) {
-            if old.history.head.started != job.started {
-                old.remove();
-                state.journals.remove(&job.job);
+    /// Makes sure that a run's writes to `tops` are recorded, and if `is_wide`, all of its writes.
+    fn open<'a>(
+        &self,
+        state: &'a mut State,
+        (record, instance, init): (&JobRecord, Instance, i32),
+        tops: &[PathBuf],
+        is_wide: bool,
+    ) -> &'a mut Journal {
+        if state.journal(record).is_none() {
+            state.journals.remove(&record.job).iter().for_each(Journal::remove);
+        }
+        let points = fanotify::mount_points();
+        let wide = points.iter().filter(|it| is_wide && it.1 && is_for_users(&it.0));
+        let mut ids: Vec<u64> = wide.flat_map(|it| state.watch(init, &it.0, &points)).collect();
+        let results: Vec<_> = tops.iter().map(|top| state.watch(init, top, &points)).collect();
+        self.start_reader(state);
+        let history = || History::new(&record.started, &boot_id(), now());
+        let new = || Journal::new(&self.0.directory, record.job, history());
+        let journal = state.journals.entry(record.job).or_insert_with(new);
+        let head = &mut journal.history.head;
+        let is_new_run = head.run.replace(Run { instance }) != Some(Run { instance });
+        for (top, result) in tops.iter().zip(results) {
+            head.tops.retain(|it| path_of(it) != top);
+            match result {
+                Ok(id) => {
+                    ids.push(id);
+                    head.tops.push(top.as_os_str().into());
+                }
+                Err(why) if is_new_run => {
+                    let (job, top) = (record.job, top.display());
+                    log::warn!("job {job} has no record of its writes to {top}: {why:#}");
+                }
+                Err(_) => {}
             }
         }
-        let new = || Journal::new(&self.0.directory, job.job, History::new(&job.started, now()));
-        let history = &mut state.journals.entry(job.job).or_insert_with(new).history;
-        let is_stopped = history.head.boot.is_none();
-        if is_stopped {
-            // This is the clock of ctimes, which lags.
-            history.resume(&boot_id(), read_clock(ClockId::CLOCK_REALTIME_COARSE));
-        }
-        history.head.is_durable |=
-            job.checkpoints.every_ms.is_some() || job.checkpoints.last.is_some();
-        let further: Vec<_> = tops.iter().filter(|top| !history.covers(top)).collect();
-        history.head.tops.extend(further.iter().map(|top| top.as_os_str().into()));
-        if is_stopped || !further.is_empty() {
-            let tops: Vec<_> = history.head.tops.iter().map(|it| path_of(it).to_owned()).collect();
-            if !tops.is_empty() {
-                state.watch(job.job, having(&tops));
-                self.start_reader(state);
-            }
-        }
-        state.journals.entry(job.job).or_insert_with(new)
+        ids.extend(head.mount_ids.iter().filter(|_| !is_new_run));
+        ids.sort_unstable();
+        ids.dedup();
+        journal.change(|history| history.head.mount_ids = ids);
+        journal
     }
 
     /// Starts to record a run whose init exists, before its first process starts.
     pub(crate) fn begin(&self, record: &JobRecord, instance: Instance, init: i32, scope: &Scope) {
-        let tops = match scope {
+        let (tops, is_wide) = match scope {
             // A login is the user, whose edits are never taken for a job's work.
             Scope::Disk if record.is_login && record.checkpoints.last.is_none() => return,
-            Scope::Disk => &[][..],
+            // A job that depends on its client never leaves, so nothing is watched for its sake.
+            Scope::Disk if !record.has_log && record.checkpoints.last.is_none() => return,
+            Scope::Disk => (&[][..], true),
             Scope::Originals(tops) if tops.is_empty() => return,
-            Scope::Originals(tops) => tops,
+            Scope::Originals(tops) => (&tops[..], false),
         };
-        let mut state = self.0.state.lock();
-        self.open(&mut state, record, tops);
-        // A job that depends on its client never leaves, so nothing is watched for its sake.
-        if matches!(scope, Scope::Disk) && record.has_log {
-            state.watch(record.job, |_, mount| is_for_users(mount));
-            self.start_reader(&state);
-        }
-        state.mount_users.remove(&record.job);
-        state.forget_writers(true);
-        if let Some(journal) = state.journals.get_mut(&record.job) {
-            journal.change(|history| history.head.run = run_of(instance, init));
-        }
-        // A run that is restored, has returned or is adopted can be rolled back without a new mark.
-        if record.checkpoints.last.is_some() && record.checkpoints.every_ms.is_none() {
-            state.watch_workers(record.job);
-        }
+        self.open(&mut self.0.state.lock(), (record, instance, init), tops, is_wide);
     }
 
     /// Notes that a job is frozen for its next stored checkpoint, which has the originals `tops`.
-    /// A store into one of the `mapped` files raises no event, so these count as written.
+    /// A store into one of the `mapped` files raises no event, and their close may come late.
     pub(crate) fn mark(
         &self,
         record: &JobRecord,
@@ -186,43 +229,39 @@ impl Recorder {
         mapped: &[PathBuf],
     ) {
         let mut state = self.0.state.lock();
-        let journal = self.open(&mut state, record, tops);
-        let is_first = !std::mem::replace(&mut journal.history.head.is_durable, true);
-        let is_new_run = journal.history.head.run.is_none_or(|it| it.instance != instance);
-        journal.change(|history| {
-            if is_new_run {
-                history.head.run = run_of(instance, init);
-            }
-            history.mark(record.checkpoints.number() + 1, now());
-        });
+        let journal = self.open(&mut state, (record, instance, init), tops, false);
+        journal.change(|history| history.mark(record.checkpoints.number() + 1, now()));
         for path in mapped {
-            let line = journal.history.note(path, false, history::Writer::Job, now());
+            let data = journal.history.covers(path).then(|| path.symlink_metadata());
+            let Some(Ok(data)) = data else { continue };
+            let line = journal.history.note((id_of(&data), path), false, now());
             journal.push(line);
         }
         journal.write();
-        if is_new_run {
-            state.forget_writers(true);
-        }
-        // The processes of a job with periodic checkpoints stay on its home.
-        if record.checkpoints.every_ms.is_none() {
-            state.watch_workers(record.job);
-        }
-        if is_first {
-            let this = self.clone();
-            tasks::spawn(move || this.sync());
+    }
+
+    /// Notes that the daemon is about to write a job's results, which raises no event.
+    pub(crate) fn expect_write_back(&self, record: &JobRecord) {
+        if let Some(journal) = self.0.state.lock().journal(record) {
+            journal.change(|history| history.lose(now()));
         }
     }
 
-    /// Attributes what this thread writes to the original `top`. For other jobs, it is the work of
-    /// another writer in any case.
-    pub(crate) fn on_behalf_of(&self, record: &JobRecord, top: &Path, why: Purpose) -> Guard<'_> {
-        let (mut state, thread) = (self.0.state.lock(), nix::unistd::gettid().as_raw());
-        self.open(&mut state, record, &[top.into()]).change(|_| ());
-        state.delegates.push((thread, record.job, why));
-        Guard(self, thread)
+    /// Counts files that the daemon has written as a job's. Those of a rollback are as they were
+    /// at the checkpoint.
+    pub(crate) fn credit(&self, record: &JobRecord, files: &[(FileId, PathBuf)], is_undone: bool) {
+        let mut state = self.0.state.lock();
+        let Some(journal) = state.journal(record) else { return };
+        let written = if is_undone { LONG_AGO } else { now() };
+        for (file, path) in files {
+            let usage = Usage { path: path.as_os_str().into(), written, opened: 0 };
+            let line = journal.history.set(*file, usage);
+            journal.push(Some(line));
+        }
+        journal.write();
     }
 
-    /// Who has changed the original `top` since a checkpoint, or `None` if that was not recorded.
+    /// What a job has written to the original `top` since a checkpoint, if that was recorded.
     pub(crate) fn since(
         &self,
         record: &JobRecord,
@@ -230,27 +269,20 @@ impl Recorder {
         top: &Path,
     ) -> Option<Writes> {
         let taken = checkpoint.taken.parse::<jiff::Timestamp>().ok()?.as_nanosecond();
-        let point = mount_of(&fanotify::mounts(), top)?.point.clone();
         let mut state = self.0.state.lock();
-        state.read();
-        let history = &state.journals.get(&record.job)?.history;
+        let history = &state.journal(record)?.history;
         let since = history.time_of(checkpoint.number, taken.try_into().ok()?);
-        let is_recorded = history.head.started == record.started
-            && history.head.created <= since
-            && history.covers(top)
-            && history.head.mounts.iter().any(|it| path_of(it) == point);
+        let is_recorded = history.head.created <= since && history.covers(top);
         let (history, top) = (is_recorded.then(|| history.clone())?, top.to_owned());
-        Some(Writes(Box::new(move |path, changed| history.author(&top.join(path), since, changed))))
+        Some(Writes(Box::new(move |path, file| history.evidence(&top.join(path), file, since))))
     }
 
-    /// The entries that a job is known to have written, with the times in nanoseconds since 1970.
-    /// There may be more.
+    /// The files that a job is known to have written or had open for writing, with the times in
+    /// nanoseconds since 1970. There may be more.
     pub(crate) fn written(&self, record: &JobRecord) -> Vec<(PathBuf, i64)> {
         let mut state = self.0.state.lock();
-        state.read();
-        let history = state.journals.get(&record.job).map(|it| &it.history);
-        let all = history.filter(|it| it.head.started == record.started).map(History::written);
-        all.into_iter().flatten().map(|(path, time)| (path.clone(), time)).collect()
+        let all = state.journal(record).map(|it| it.history.used()).unwrap_or_default();
+        all.into_iter().filter(|it| is_wanted(it.0)).map(|it| (it.0.into(), it.1)).collect()
     }
 
     /// Whether [`tick`] has work although no job runs. This does not block.
@@ -277,7 +309,7 @@ impl Recorder {
                 let Some(group) = &state.group else {
                     return self.0.has_reader.store(false, Ordering::Relaxed);
                 };
-                group.file.clone()
+                group.0.clone()
             };
             // After an error, the read finds out whether there are events.
             if poll(&mut [PollFd::new(file.as_fd(), PollFlags::POLLIN)], POLL_MS) != Ok(0) {
@@ -286,24 +318,9 @@ impl Recorder {
         }
     }
 
-    /// Syncs without the lock, so that events are read in the meantime.
-    fn sync(&self) {
-        let unsynced =
-            |(job, it): (&u32, &mut Journal)| it.take_unsynced().then(|| (*job, it.path()));
-        let files: Vec<_> = self.0.state.lock().journals.iter_mut().filter_map(unsynced).collect();
-        for (job, path) in files {
-            let mut all = path.ancestors().take(3);
-            if let Err(error) = all.try_for_each(|it| File::open(it)?.sync_data()) {
-                if let Some(journal) = self.0.state.lock().journals.get_mut(&job) {
-                    journal.fail(&error);
-                }
-            }
-        }
-    }
-
     /// Takes over the histories of an earlier daemon, and its `group` with the events since.
     fn load(&self, group: Option<Group>) {
-        let (mut state, boot) = (self.0.state.lock(), boot_id());
+        let (mut state, boot) = (self.0.state.lock(), Some(boot_id()));
         let is_continued = group.is_some();
         state.group = group;
         for entry in fs::read_dir(&self.0.directory).into_iter().flatten().flatten() {
@@ -311,46 +328,29 @@ impl Recorder {
                 continue;
             };
             let mut journal = Journal::load(&self.0.directory, job);
-            let is_this_boot = journal.history.head.boot.as_ref().map(|it| *it == boot);
-            match is_this_boot {
-                Some(true) if !is_continued => journal.change(|history| history.lose(now())),
-                Some(false) => {
-                    let time = now() - read_clock(ClockId::CLOCK_BOOTTIME);
-                    journal.change(|history| history.stop_at_boot(time));
-                }
-                _ => {}
+            let head = &mut journal.history.head;
+            if head.boot != boot || head.run.is_some() && !is_continued {
+                (head.boot, head.run, head.mount_ids) = (boot.clone(), None, Vec::new());
+                journal.change(|history| history.lose(now()));
             }
-            let points = journal.history.head.mounts.clone();
             state.journals.insert(job, journal);
-            if is_this_boot == Some(true) {
-                state.watch(job, |_, mount| points.iter().any(|it| path_of(it) == mount.point));
-            }
         }
         self.start_reader(&state);
     }
 
-    /// Stops the recordings that no run needs, and removes the histories that are not `needed`.
+    /// Notes which runs have ended, and removes the histories that are not `needed`.
     fn tidy(&self, is_needed: impl Fn(u32, &str) -> bool) {
-        let mut guard = self.0.state.lock();
-        let state = &mut *guard;
-        let mut over = Vec::new();
-        for (job, journal) in state.recording() {
-            let run = journal.history.head.run;
-            if run.is_none_or(|it| cgroup::wait_empty(it.instance, Duration::ZERO)) {
-                over.push(job);
-            }
-        }
-        over.retain(|job| state.delegates.iter().all(|it| it.1 != *job));
-        let end = now();
+        let mut state = self.0.state.lock();
+        let is_over = |it: Run| cgroup::wait_empty(it.instance, Duration::ZERO);
+        let over = state.journals.iter().filter(|it| it.1.history.head.run.is_some_and(is_over));
+        let over: Vec<u32> = over.map(|it| *it.0).collect();
         state.read();
-        let mut closed = Vec::new();
         state.journals.retain(|job, journal| {
             if over.contains(job) {
-                journal.change(|history| history.stop(end));
-                closed.extend(state.mount_users.remove(job));
+                journal.change(|history| history.head.run = None);
             }
             let head = &journal.history.head;
-            let is_kept = head.boot.is_some() || is_needed(*job, &head.started);
+            let is_kept = head.run.is_some() || is_needed(*job, &head.started);
             if is_kept {
                 journal.retry();
             } else {
@@ -358,12 +358,11 @@ impl Recorder {
             }
             is_kept
         });
-        state.forget_writers(!over.is_empty());
-        let is_idle = state.recording().all(|(_, it)| it.history.head.mounts.is_empty());
+        let is_idle = state.journals.values().all(|it| it.history.head.run.is_none());
         let group = state.group.take_if(|_| is_idle).inspect(|_| fd_store::forget_watch());
         // Closing a group waits for a grace period.
-        drop(guard);
-        drop((group, closed));
+        drop(state);
+        drop(group);
     }
 }
 
@@ -403,5 +402,4 @@ pub(crate) fn tick(jobs: &Arc<Jobs>) {
         let record = jobs.cluster.job(job).filter(|it| it.started == started);
         record.as_ref().is_some_and(needs_history)
     });
-    jobs.writes.sync();
 }

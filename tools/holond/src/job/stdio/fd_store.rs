@@ -11,7 +11,9 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::LazyLock;
 
 const PREFIX: &str = "terminal-";
-const WATCH: &str = "writes";
+const WATCH: &str = "mount-writes";
+/// The group of release 0.3.0, which watches whole file systems.
+const FORMER_WATCH: &str = "writes";
 
 fn name(job: u32) -> String {
     format!("{PREFIX}{job}")
@@ -49,7 +51,11 @@ pub(crate) fn keep_watch(group: BorrowedFd<'_>) {
 
 /// Removes that group from the store.
 pub(crate) fn forget_watch() {
-    if let Err(error) = sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(WATCH)])
+    forget_group(WATCH);
+}
+
+fn forget_group(name: &str) {
+    if let Err(error) = sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(name)])
     {
         log::warn!("cannot remove the watch on the files of jobs from systemd's store: {error}");
     }
@@ -71,5 +77,6 @@ pub(crate) fn take() -> Vec<(u32, OwnedFd)> {
 
 /// Takes the group that [`keep_watch`] has stored.
 pub(crate) fn take_watch() -> Option<OwnedFd> {
+    forget_group(FORMER_WATCH);
     PASSED.lock().extract_if(.., |(name, _)| name == WATCH).last().map(|(_, fd)| fd)
 }

@@ -1,7 +1,6 @@
 //! Keeps the history of one job in a file, to which each change appends a line of JSON.
 
 use super::history::{History, Line};
-use crate::cluster::table::store;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -17,8 +16,6 @@ pub(super) struct Journal {
     pending: Vec<Line>,
     /// How many lines the file has, or `None` if it has to be written anew.
     lines: Option<usize>,
-    is_new: bool,
-    is_unsynced: bool,
     has_failed: bool,
 }
 
@@ -34,13 +31,12 @@ fn encode(lines: impl Iterator<Item = Line>) -> io::Result<Vec<u8>> {
 impl Journal {
     pub(super) fn new(directory: &Path, job: u32, history: History) -> Self {
         let (directory, pending) = (directory.into(), Vec::new());
-        let (is_new, is_unsynced, has_failed) = (true, false, false);
-        Self { history, directory, job, pending, lines: None, is_new, is_unsynced, has_failed }
+        Self { history, directory, job, pending, lines: None, has_failed: false }
     }
 
     /// Reads a file up to the line at which a power cut has torn it.
     pub(super) fn load(directory: &Path, job: u32) -> Self {
-        let mut this = Self { is_new: false, ..Self::new(directory, job, History::default()) };
+        let mut this = Self::new(directory, job, History::default());
         let bytes = fs::read(this.path()).unwrap_or_default();
         let lines = bytes.split(|byte| *byte == b'\n');
         for line in lines.map_while(|line| serde_json::from_slice(line).ok()) {
@@ -64,15 +60,14 @@ impl Journal {
         self.write();
     }
 
-    /// Writes what is pending, so that it survives the daemon, though not yet a power cut.
+    /// Writes what is pending, so that it survives the daemon.
     pub(super) fn write(&mut self) {
         let len_max = 2 * self.history.count() + SLACK_LINES;
         if self.history.limit() || self.lines.is_some_and(|lines| lines > len_max) {
             self.lines = None;
         }
         let pending = std::mem::take(&mut self.pending);
-        // A job for which nothing is watched has only what it has happened to be seen writing.
-        if self.has_failed || self.history.head.mounts.is_empty() {
+        if self.has_failed {
             self.lines = None;
         } else if let Err(error) = self.try_write(pending) {
             self.fail(&error);
@@ -82,7 +77,7 @@ impl Journal {
     fn try_write(&mut self, pending: Vec<Line>) -> io::Result<()> {
         if let Some(lines) = &mut self.lines {
             if !pending.is_empty() {
-                (*lines, self.is_unsynced) = (*lines + pending.len(), true);
+                *lines += pending.len();
                 let bytes = encode(pending.into_iter())?;
                 File::options().append(true).open(self.path())?.write_all(&bytes)?;
             }
@@ -92,24 +87,22 @@ impl Journal {
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
             _ => {}
         }
-        let bytes = encode(self.history.lines())?;
-        if self.history.head.is_durable && !self.is_new {
-            store::put(&self.directory, &self.job.to_string(), &bytes)?;
-        } else {
-            let mut options = File::options();
-            options.write(true).create(true).truncate(true).mode(0o600);
-            options.open(self.path())?.write_all(&bytes)?;
-        }
-        (self.lines, self.is_new, self.is_unsynced) = (Some(self.history.count()), false, true);
+        // A part of the file would pass for all of it.
+        let (bytes, draft) = (encode(self.history.lines())?, self.directory.join("draft"));
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        options.open(&draft)?.write_all(&bytes)?;
+        fs::rename(draft, self.path())?;
+        self.lines = Some(self.history.count());
         Ok(())
     }
 
-    /// Removes the file, which would pass for complete after a power cut, until [`Self::retry`].
-    pub(super) fn fail(&mut self, error: &io::Error) {
-        if self.lines.is_some() || self.is_new {
+    /// Removes the file, which would pass for complete, until [`Self::retry`].
+    fn fail(&mut self, error: &io::Error) {
+        if self.lines.is_some() {
             log::warn!("cannot write {}: {error}", self.path().display());
         }
-        (self.lines, self.is_new, self.has_failed) = (None, false, true);
+        (self.lines, self.has_failed) = (None, true);
         self.remove();
     }
 
@@ -119,13 +112,8 @@ impl Journal {
         }
     }
 
-    /// Whether the file has to be synced, which the caller then does.
-    pub(super) fn take_unsynced(&mut self) -> bool {
-        self.history.head.is_durable && !self.has_failed && std::mem::take(&mut self.is_unsynced)
-    }
-
     pub(super) fn remove(&self) {
         // It need not exist, and one that remains is removed after the next start.
-        let _ = fs::remove_file(self.path());
+        let _ = holon_filetree::discard::remove_own(self.path());
     }
 }

@@ -1,20 +1,18 @@
 //! Makes a baseline of the checkpoint from which a job was restored.
 //!
-//! The original has changed since that checkpoint. What the lost run has written goes into the
-//! baseline, so that the merge takes the checkpoint's version for a change by the job, and thereby
-//! undoes it. For everything else the checkpoint stays the ancestor.
+//! The original has changed since that checkpoint, which stays the ancestor. Each change that may
+//! be the lost run's becomes a [`Doubt`], and the merge decides what to do with it.
 //!
 //! The node of the original is often down during the restore. The ancestor then waits beside the
 //! copy, and follows it to other nodes.
 
 use super::baseline::{self, Baseline, Doubt, Epoch, Known};
-use crate::cluster::record::carried::Carried;
 use crate::cluster::record::checkpoints::Stored;
 use crate::cluster::record::JobRecord;
 use crate::cluster::table::merge;
 use crate::host::rights;
 use crate::job::carried::Place;
-use crate::job::writes::{Author, Writes};
+use crate::job::writes::{id_of, Evidence, FileId, Writes};
 use crate::job_files::copy::listing::{Item, Listing};
 use crate::job_files::copy::walk::Tree;
 use crate::job_files::digest::path_of;
@@ -28,7 +26,7 @@ use jiff::Timestamp;
 use nix::fcntl::OFlag;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::fs;
+use std::fs::{self, Metadata};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -98,20 +96,34 @@ pub(super) fn time_of(text: &str) -> Time {
     text.parse().map_or((0, 0), |it: Timestamp| (it.as_second(), it.subsec_nanosecond().into()))
 }
 
-/// Whether an entry was created before `time`. Without a birth time, its mtime has to tell.
-fn is_older(tree: &Tree, path: &Path, time: Time) -> bool {
+fn metadata(tree: &Tree, path: &Path) -> Option<Metadata> {
     let stat = || Ok(tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?.metadata()?);
-    let Ok(data) = rights::with(tree.user.as_ref(), stat) else { return false };
+    rights::with(tree.user.as_ref(), stat).ok()
+}
+
+/// The identity of each of these entries that is a regular file, with its full path.
+pub(super) fn identify<'a>(
+    tree: &Tree,
+    paths: impl Iterator<Item = &'a Path>,
+) -> Vec<(FileId, PathBuf)> {
+    let file = |path: &Path| {
+        let data = tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW).ok()?.metadata().ok()?;
+        data.is_file().then(|| (id_of(&data), tree.place.join(path)))
+    };
+    rights::with(tree.user.as_ref(), || Ok(paths.filter_map(file).collect())).unwrap_or_default()
+}
+
+/// When an entry was created. Without a birth time, its mtime has to tell.
+fn born(data: &Metadata) -> Time {
     let born = data.created().ok().and_then(|it| Timestamp::try_from(it).ok());
     let born = born.map(|it| (it.as_second(), i64::from(it.subsec_nanosecond())));
-    born.unwrap_or((data.mtime(), data.mtime_nsec())) < time
+    born.unwrap_or((data.mtime(), data.mtime_nsec()))
 }
 
 /// The ctime of an entry, or that of its nearest ancestor if it is missing.
 pub(super) fn changed(tree: &Tree, path: &Path) -> Time {
-    let stat = |path| tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW).ok()?.metadata().ok();
-    let found = rights::with(tree.user.as_ref(), || Ok(path.ancestors().find_map(stat)));
-    found.ok().flatten().map_or((i64::MAX, 0), |it| (it.ctime(), it.ctime_nsec()))
+    let found = path.ancestors().find_map(|it| metadata(tree, it));
+    found.map_or((i64::MAX, 0), |it| (it.ctime(), it.ctime_nsec()))
 }
 
 impl Ancestor {
@@ -166,24 +178,34 @@ impl Ancestor {
     }
 }
 
-/// Tells who has changed the entries of an original since a checkpoint.
+/// What is known about a change since the checkpoint, from the most to the least certainly the
+/// job's.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Finding {
+    /// A crash has undone changes that the checkpoint has.
+    Stale,
+    /// The job has written the file, or the name of one that it has written has come or gone.
+    Recorded,
+    Possible,
+    /// The job has not written this file, but the one that had its name.
+    Contested,
+    /// It is later than the lost run, or that has not had the file open for writing.
+    Foreign,
+}
+
+/// Examines the changes of an original since a checkpoint.
 pub(super) struct Inquiry<'a> {
     ancestor: &'a Ancestor,
     tree: &'a Tree,
     writes: Option<Writes>,
     stubs: HashSet<&'a Path>,
-    /// The numbers of the inodes whose content the checkpoint has.
-    numbers: HashSet<u64>,
+    /// The mtimes in the checkpoint. A file that was only renamed still has one of them.
+    times: HashSet<Time>,
     taken: Time,
     /// The lost run has written nothing after this.
     end: Time,
     /// Whether a crash may have undone writes that the checkpoint has.
     has_crashed: bool,
-    started: Time,
-    /// Whether the job carries the whole directory, and no other job has carried a part of it.
-    is_alone: bool,
-    /// The names that the job is known to have written at some time.
-    used_names: HashSet<PathBuf>,
 }
 
 impl<'a> Inquiry<'a> {
@@ -194,52 +216,72 @@ impl<'a> Inquiry<'a> {
         tree: &'a Tree,
     ) -> Result<Self> {
         let (taken, restored) = (time_of(&ancestor.taken), time_of(&ancestor.restored));
+        // It was noted in whole milliseconds.
+        let restored = (restored.0, restored.1 + 999_999);
         let boot = (procfs::boot_time_secs()?.cast_signed(), 0);
         let since = Place::at(&it.node, record, &tree.place).used_since();
         let was_taken_here = since.map_or(record.moves == 0, |since| since <= taken);
-        let (own, started) = (Some(it.node.own()), time_of(&record.started));
-        let overlaps = |it: &Carried| {
-            it.node == own
-                && (it.path().starts_with(&tree.place) || tree.place.starts_with(it.path()))
-        };
-        let is_other = |it: &JobRecord| {
-            it.job != record.job
-                && it.ended().is_none_or(|ended| time_of(ended) >= started)
-                && it.carried.iter().any(overlaps)
-        };
-        let is_shared = it.cluster.state().jobs.all().any(is_other);
-        let written = it.jobs.writes.written(record);
-        let used_names = written.iter().filter_map(|it| it.0.strip_prefix(&tree.place).ok());
+        let has_run_since_boot = since.is_some_and(|since| since >= boot);
         let details = ancestor.baseline.entries.values().filter_map(|it| it.details);
         Ok(Self {
-            started,
-            numbers: details.map(|it| it.identity.0).collect(),
-            used_names: used_names.map(PathBuf::from).collect(),
-            is_alone: !is_shared && !record.carried.iter().any(|it| it.is_partial),
+            times: details.map(|it| it.modified).collect(),
             ancestor,
             tree,
             writes: ancestor.writes(it, record, &tree.place),
             stubs: ancestor.stubs.iter().map(path_of).collect(),
             taken,
-            end: if boot > taken { boot.min(restored) } else { restored },
+            end: if boot > taken && !has_run_since_boot { boot.min(restored) } else { restored },
             has_crashed: boot > taken && was_taken_here && !is_volatile(&tree.place),
         })
     }
 
-    fn author(&self, path: &Path) -> Author {
-        let changed = changed(self.tree, path);
-        match &self.writes {
-            Some(writes) => writes.of(path, changed),
-            // Release 0.2.0 has kept no record, and not every file system allows one.
-            None if changed <= self.end => Author::Blind,
-            None => Author::Other,
+    fn evidence(&self, path: &Path, file: FileId) -> Evidence {
+        let unknown = Evidence { may_be_written: true, ..Evidence::default() };
+        self.writes.as_ref().map_or(unknown, |it| it.of(path, file))
+    }
+
+    /// Judges an entry that is new or has changed. A directory also depends on its entries.
+    fn of_present(&self, path: &Path) -> Finding {
+        let Some(data) = metadata(self.tree, path) else { return Finding::Foreign };
+        let known = self.ancestor.baseline.entries.get(path).and_then(|it| it.details);
+        let file = id_of(&data);
+        let former = known.map(|it| (file.0, it.identity.0, it.identity.1.unwrap_or(0)));
+        // Release 0.2.0 has listed no birth times.
+        let is_same = former.is_some_and(|it| it.1 == file.1 && [0, file.2].contains(&it.2));
+        let modified = (data.mtime(), data.mtime_nsec());
+        let is_modified = known.is_none_or(|it| it.modified != modified);
+        let is_saved = self.times.contains(&modified);
+        let latest = if data.is_dir() { born(&data) } else { (data.ctime(), data.ctime_nsec()) };
+        let evidence = self.evidence(path, file);
+        // No event tells who has renamed or linked a file, or changed its attributes.
+        let is_content = if is_same { is_modified } else { born(&data) >= self.taken };
+        if latest > self.end {
+            Finding::Foreign
+        } else if evidence.is_written || evidence.is_own && !is_same && is_saved {
+            Finding::Recorded
+        } else if evidence.may_be_written || !data.is_file() || !is_content {
+            Finding::Possible
+        } else if !is_same && former.is_some_and(|it| self.evidence(path, it).is_own) {
+            Finding::Contested
+        } else {
+            Finding::Foreign
+        }
+    }
+
+    fn of_missing(&self, path: &Path, known: Option<&Known>) -> Finding {
+        let device = path.ancestors().find_map(|it| metadata(self.tree, it)).map(|it| it.dev());
+        let identity = known.and_then(|it| it.details).map(|it| it.identity);
+        let file = device.zip(identity).map(|(device, it)| (device, it.0, it.1.unwrap_or(0)));
+        match file.is_some_and(|it| self.evidence(path, it).is_own) {
+            true => Finding::Recorded,
+            false => Finding::Possible,
         }
     }
 
     /// Whether a scan has to read this entry.
     pub(super) fn takes(&self, path: &Path) -> bool {
         self.ancestor.baseline.entries.contains_key(path)
-            || !self.stubs.contains(path) && self.author(path) != Author::Other
+            || !self.stubs.contains(path) && self.of_present(path) != Finding::Foreign
     }
 
     /// Whether an entry that differs is older than the checkpoint, because its last changes before
@@ -259,76 +301,45 @@ impl<'a> Inquiry<'a> {
             && (was_new || changed(self.tree, path) < self.taken)
     }
 
-    /// Whether an entry is older than the checkpoint, which nevertheless lacks it. The job has then
-    /// moved it here, as from the name of a stub, and nothing could bring it back.
-    fn is_foreign(&self, path: &Path, now: &Item, author: Author) -> bool {
-        let may_be_moved = match (author, self.ancestor.baseline.entries.get(path)) {
-            // A checkpoint that was taken in a copy may lack the numbers.
-            (Author::Job, Some(known)) => {
-                !now.is_directory() && known.details.is_some_and(|it| it.identity.0 != 0)
-            }
-            (Author::Job, None) => true,
-            // With an earlier ctime, a crash has undone its removal.
-            (Author::Blind, None) => changed(self.tree, path) >= self.taken,
-            _ => false,
-        };
-        may_be_moved && !self.numbers.contains(&now.number) && is_older(self.tree, path, self.taken)
-    }
-
-    /// Whether the unrecorded new entries of a directory are probably the lost run's, because it
-    /// has had nothing but that job's output.
-    fn is_own_directory(&self, path: &Path) -> bool {
-        let entries = self.ancestor.baseline.entries.range(path.to_owned()..);
-        let mut inside = entries.take_while(|it| it.0.starts_with(path)).skip(1);
-        let is_output = |it: &Known| it.details.is_some_and(|it| it.modified >= self.started);
-        self.is_alone && path.parent().is_some() && inside.all(|it| is_output(it.1))
-    }
-
     pub(super) fn baseline(&self, original: &Listing) -> Baseline {
         let Ancestor { run, number, baseline: then, .. } = self.ancestor;
-        let epoch = Some(Epoch { run: *run, checkpoint: *number, is_restored: true });
-        let mut baseline = Baseline { epoch, ..then.clone() };
+        let epoch =
+            Epoch { run: *run, checkpoint: *number, is_restored: true, undoes_nothing: true };
+        let mut baseline = Baseline { epoch: Some(epoch), ..then.clone() };
         let paths: BTreeSet<&PathBuf> = then.entries.keys().chain(original.keys()).collect();
-        // The directories with an entry that has to stay.
-        let mut occupied = HashSet::<&Path>::new();
-        let mut verdicts = HashMap::<PathBuf, bool>::new();
-        let mut is_own =
-            |it: &Path| *verdicts.entry(it.into()).or_insert_with(|| self.is_own_directory(it));
+        // For each directory, the findings about its entries.
+        let mut inside = HashMap::<&Path, BTreeSet<Finding>>::new();
         for path in paths.into_iter().rev() {
             let (now, known) = (original.get(path), then.entries.get(path));
-            let is_new = known.is_none() && now.is_some();
             let is_touched = known.zip(now).is_some_and(|(known, now)| is_touched(known, now));
             let differs = then.differs(path, now);
-            let mut is_foreign = false;
-            let author = match now {
+            let own = match now {
                 _ if !differs && !is_touched => continue,
-                Some(now) if now.is_stub() => Author::Other,
-                _ if differs && self.is_stale(path, original) => Author::Job,
-                _ => {
-                    let author = self.author(path);
-                    is_foreign = now.is_some_and(|now| self.is_foreign(path, now, author));
-                    if is_foreign {
-                        Author::Unknown
-                    } else {
-                        author
-                    }
-                }
+                Some(now) if now.is_stub() => Finding::Foreign,
+                _ if differs && self.is_stale(path, original) => Finding::Stale,
+                Some(_) => self.of_present(path),
+                None => self.of_missing(path, known),
             };
-            let is_kept = is_new && occupied.contains(path.as_path());
-            if author == Author::Job && !is_kept {
-                baseline.set(path, now.map(Known::of));
-                continue;
+            // A directory that has come or gone shares the fate of its entries.
+            let entries = inside.remove(path.as_path()).filter(|_| known.zip(now).is_none());
+            let finding = match entries.filter(|_| own != Finding::Foreign && own != Finding::Stale)
+            {
+                Some(all) if all.contains(&Finding::Possible) => Finding::Possible,
+                Some(all) => all.last().map_or(own, |it| Finding::Recorded.max(*it)),
+                None => own,
+            };
+            if let Some(parent) = path.parent() {
+                inside.entry(parent).or_default().insert(finding);
             }
-            // The restored run may move the same file again, from another carried directory.
-            let is_likely_own = author == Author::Blind || is_foreign && is_new;
-            let may_be_transient = author == Author::Blind
-                && is_new
-                && !is_kept
-                && (self.used_names.contains(path) || path.parent().is_some_and(&mut is_own));
-            occupied.extend(path.parent().filter(|_| is_new && !may_be_transient));
-            if differs && ![Author::Job, Author::Other].contains(&author) {
-                let (found, is_unrecorded) = (Doubt::state(now), self.writes.is_none());
-                let doubt = Doubt { found, is_likely_own, may_be_transient, is_unrecorded };
+            if finding == Finding::Recorded || differs && finding != Finding::Foreign {
+                let doubt = Doubt {
+                    found: Doubt::state(now),
+                    is_likely_own: finding != Finding::Contested,
+                    is_unrecorded: self.writes.is_none(),
+                    is_recorded: finding == Finding::Recorded,
+                    is_stale: finding == Finding::Stale,
+                    ..Doubt::default()
+                };
                 baseline.doubts.insert(path.clone(), doubt);
             }
         }
@@ -337,6 +348,6 @@ impl<'a> Inquiry<'a> {
 }
 
 fn is_touched(known: &Known, now: &Item) -> bool {
-    let state = |it: &Known| (it.access, it.details.map(|it| (it.identity.0, it.uid, it.modified)));
+    let state = |it: &Known| (it.access, it.details.map(|it| (it.uid, it.modified)));
     state(known) != state(&Known::of(now))
 }

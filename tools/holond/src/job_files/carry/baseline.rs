@@ -35,19 +35,27 @@ pub(super) struct Epoch {
     pub(super) checkpoint: u64,
     /// Whether it was derived from that checkpoint.
     pub(super) is_restored: bool,
+    /// Release 0.3.0 has put the lost run's changes into the entries, so that a merge undoes them.
+    #[serde(default)]
+    pub(super) undoes_nothing: bool,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Doubt {
     /// The result of [`Self::state`] when the entry was found.
     pub(super) found: Option<(u128, Time)>,
     /// Whether the change counts as the lost run's if the restored run writes the entry too.
     pub(super) is_likely_own: bool,
-    /// Whether it does so already if that run changes the entry's directory. A file that it has
-    /// created and removed again leaves no other trace.
+    /// Only release 0.3.0 uses this.
     pub(super) may_be_transient: bool,
-    /// Set if no writes were recorded at all, so that this is a mere guess.
+    /// Set if no writes were recorded at all.
     pub(super) is_unrecorded: bool,
+    /// Whether the record shows that it is the job's, so that a rollback in place undoes the change.
+    #[serde(default)]
+    pub(super) is_recorded: bool,
+    /// Whether a crash has left it older than the checkpoint, so that every merge replaces it.
+    #[serde(default)]
+    pub(super) is_stale: bool,
 }
 
 impl Doubt {
@@ -85,7 +93,7 @@ impl Access {
     }
 }
 
-/// What shows that the job has replaced, touched or read an entry whose fingerprint is the same.
+/// What shows that the job has replaced or touched an entry whose fingerprint is the same.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(from = "Packed", into = "Packed")]
 pub(super) struct Details {
@@ -186,7 +194,7 @@ impl Baseline {
     /// That of a job which is leaving the original.
     pub(super) fn of_departure(listing: &Listing, record: &JobRecord) -> Self {
         let (run, checkpoint) = (record.restarts(), record.checkpoints.number());
-        let epoch = Epoch { run, checkpoint, is_restored: false };
+        let epoch = Epoch { run, checkpoint, is_restored: false, undoes_nothing: true };
         Self { epoch: Some(epoch), ..Self::of(listing) }
     }
 
@@ -205,6 +213,11 @@ impl Baseline {
     /// Whether an entry has been created, changed or removed.
     pub(super) fn differs(&self, path: &Path, now: Option<&Item>) -> bool {
         self.entries.get(path).map(|it| it.fingerprint) != now.map(|it| Some(it.fingerprint()))
+    }
+
+    /// Whether a merge may displace changes that it cannot tell from the job's, apart from `doubts`.
+    pub(super) fn is_guess(&self) -> bool {
+        self.is_assumed || self.epoch.is_some_and(|it| it.is_restored && !it.undoes_nothing)
     }
 
     /// See [`Known::fingerprint`].

@@ -2,14 +2,24 @@
 
 use super::baseline::{Access, Baseline, Doubt, Known};
 use crate::job_files::copy::listing::{misplaced, Form, Item, Listing};
-use std::collections::BTreeSet;
+use holon_filetree::Time;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::mem::discriminant;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 pub(super) const HAS_CHANGED: &str = "has changed since the job left it";
-const WAS_READ: &str = "has changed since the job left it, and the job has read the old version";
-const IS_DOUBTFUL: &str = "has changed since the checkpoint, and not only by the job";
-const MAY_BE_LEFT: &str = "may be a leftover of the lost run, and is removed only on request";
+const IS_DOUBTFUL: &str = "has changed since the checkpoint, and perhaps not by the job";
+const IS_UNRECORDED: &str =
+    "has changed since the checkpoint, and the job's writes were not recorded";
+/// Appended to the name of a database, these are the files that SQLite and DuckDB would apply to any
+/// version of it. A wider rule would take `main.c` for a side file of `main`.
+const SIDE_FILES: [&str; 4] = ["-journal", "-wal", "-shm", ".wal"];
+/// Those of them to which a commit can go without a change of the database.
+const LOGS: [&str; 2] = ["-wal", ".wal"];
+/// How much earlier than the next one a result is dated, in nanoseconds.
+const STEP: i64 = 1000;
 
 /// The entry that prevents a merge, and what is wrong with it.
 pub(super) type Clash = (PathBuf, &'static str);
@@ -26,11 +36,10 @@ pub(super) struct Sides<'a> {
     pub(super) is_volatile: bool,
     /// The entries that a job which goes on in the original must find as it knows them.
     pub(super) in_use: &'a BTreeSet<PathBuf>,
-    /// Whether the user has accepted that the results may come from outdated inputs, and that
-    /// probable leftovers of a lost run are removed.
+    /// Whether the user has asked for the results, even if they replace a doubtful entry.
     pub(super) is_asked: bool,
-    /// Whether the job has had a read-only copy, in which a read does not set the access time.
-    pub(super) is_read_only: bool,
+    /// Whether the copy is a checkpoint, from which the job is to go on in the original.
+    pub(super) is_rollback: bool,
 }
 
 pub(super) struct Merged {
@@ -57,10 +66,12 @@ impl Sides<'_> {
             copy.iter().filter(|it| self.is_volatile && baseline.differs(it.0, Some(it.1)));
         let used = written.map(|it| it.0).chain(self.in_use).flat_map(|it| it.ancestors());
         let used: BTreeSet<&Path> = used.collect();
+        let redone = self.redone();
         let mut merged =
             Merged { listing: original.clone(), changed: BTreeSet::new(), doubtful: Vec::new() };
         for path in paths.collect::<BTreeSet<_>>() {
-            match self.judge(path, &used).map_err(|why| (path.clone(), why))? {
+            let is_redone = redone.contains(path.as_path());
+            match self.judge(path, &used, is_redone).map_err(|why| (path.clone(), why))? {
                 Verdict::Stays => continue,
                 Verdict::Removed => merged.listing.remove(path),
                 Verdict::Becomes(item) => merged.listing.insert(path.clone(), *item),
@@ -83,7 +94,12 @@ impl Sides<'_> {
         Ok(merged)
     }
 
-    fn judge(&self, path: &Path, used: &BTreeSet<&Path>) -> Result<Verdict, &'static str> {
+    fn judge(
+        &self,
+        path: &Path,
+        used: &BTreeSet<&Path>,
+        is_redone: bool,
+    ) -> Result<Verdict, &'static str> {
         let (theirs, ours) = (self.original.get(path), self.copy.get(path));
         let known = self.baseline.entries.get(path);
         // After a boot, any user can take a name in `/tmp`.
@@ -94,7 +110,6 @@ impl Sides<'_> {
             return Err(HAS_CHANGED);
         }
         let is_cleared = self.is_volatile && theirs.is_none();
-        let is_redone = self.is_redone(path)?;
         let is_ours =
             is_redone || self.baseline.differs(path, ours) || is_cleared && used.contains(path);
         let is_exempt =
@@ -113,53 +128,109 @@ impl Sides<'_> {
             let is_alike = known.is_none() || theirs.fingerprint() == ours.fingerprint();
             theirs.is_directory() && ours.is_directory() && (is_alike || !is_ours)
         });
-        if is_shared {
-            Ok(Verdict::Stays)
-        } else if is_ours || self.in_use.contains(path) {
-            Err(if self.baseline.doubts.contains_key(path) { IS_DOUBTFUL } else { HAS_CHANGED })
-        } else if !self.is_asked && known.zip(ours).is_some_and(|it| self.may_have_read(it)) {
-            Err(WAS_READ)
-        } else {
-            Ok(Verdict::Stays)
+        if is_shared || !is_ours && !self.in_use.contains(path) {
+            return Ok(Verdict::Stays);
         }
+        Err(match self.baseline.doubts.get(path) {
+            Some(doubt) if doubt.is_unrecorded && self.is_rollback => IS_UNRECORDED,
+            Some(_) => IS_DOUBTFUL,
+            None => HAS_CHANGED,
+        })
     }
 
-    /// A copy is mounted `strictatime`, and the daemon reads it with `O_NOATIME`. That flag does
-    /// not exist for `readlink`, so a link counts as followed once a move or a checkpoint has
-    /// scanned the copy. Listing a directory does not count, because every shell and every import
-    /// does it, and the neighbours in a shared directory keep adding entries.
-    fn may_have_read(&self, (known, ours): (&Known, &Item)) -> bool {
-        let is_later = known.details.is_some_and(|then| ours.attributes.accessed > then.accessed);
-        matches!(ours.form, Form::File(_) | Form::Link(_)) && (is_later || self.is_read_only)
+    /// Whether the job has created, removed or written an entry of its copy, even with the same
+    /// content as before.
+    fn has_written(&self, path: &Path) -> bool {
+        let then = self.baseline.entries.get(path).and_then(|it| it.details);
+        let ours = self.copy.get(path);
+        let file = ours.filter(|it| !it.is_directory());
+        self.baseline.differs(path, ours)
+            || then.zip(file).is_some_and(|(then, it)| then.modified != it.attributes.modified)
     }
 
-    /// Whether a restored run has written an entry that the lost run has probably written.
-    fn is_redone(&self, path: &Path) -> Result<bool, &'static str> {
+    /// Whether this is a database that the job has written, or one of its side files.
+    fn is_of_written_database(&self, path: &Path) -> bool {
+        let name = path.as_os_str().as_bytes();
+        let main = SIDE_FILES.iter().find_map(|it| name.strip_suffix(it.as_bytes()));
+        let with = |suffix: &str| {
+            PathBuf::from(OsStr::from_bytes(&[main.unwrap_or(name), suffix.as_bytes()].concat()))
+        };
+        let is_file =
+            |it: &Path| self.copy.get(it).is_some_and(|it| matches!(it.form, Form::File(_)));
+        let mut parts = [""].into_iter().chain(LOGS).map(with);
+        is_file(&with("")) && parts.any(|it| is_file(&it) && self.has_written(&it))
+    }
+
+    /// The doubtful entries that get the state of the copy. A rollback undoes the recorded changes.
+    /// Any other merge undoes nothing, and takes only what the restored run has written.
+    fn redone(&self) -> BTreeSet<&Path> {
         let Baseline { entries, doubts, .. } = self.baseline;
-        let Some(doubt) = doubts.get(path) else { return Ok(false) };
-        if !doubt.is_likely_own || doubt.found != Doubt::state(self.original.get(path)) {
-            return Ok(false);
-        }
-        let is_written = |path: &Path| {
-            let (then, ours) = (entries.get(path).and_then(|it| it.details), self.copy.get(path));
-            self.baseline.differs(path, ours)
-                || then.zip(ours).is_some_and(|(then, it)| then.modified != it.attributes.modified)
+        let (mut all, mut parents) = (BTreeSet::new(), BTreeSet::new());
+        let is_directory = |it: &Listing, path: &Path| it.get(path).is_some_and(Item::is_directory);
+        // The job has removed this directory, or put something else at its name.
+        let is_gone = |it: &Path| {
+            (entries.contains_key(it) || self.copy.contains_key(it)) && !is_directory(self.copy, it)
         };
-        let is_removed = |it: &Path| entries.contains_key(it) && !self.copy.contains_key(it);
-        if is_written(path) || path.ancestors().any(is_removed) {
-            return Ok(true);
+        for (path, doubt) in doubts.iter().rev() {
+            let is_needed = || {
+                let following = self.copy.range(path.clone()..).map(|it| it.0);
+                let mut below = following.take_while(|it| it.starts_with(path));
+                parents.contains(path.as_path()) || below.any(|it| self.has_written(it))
+            };
+            let is_redone = doubt.found == Doubt::state(self.original.get(path))
+                && (doubt.is_likely_own || self.is_asked)
+                && (doubt.is_stale
+                    || doubt.is_recorded && self.is_rollback
+                    || self.has_written(path)
+                    || self.is_of_written_database(path)
+                    || path.ancestors().skip(1).any(|it| is_gone(it) && self.has_written(it))
+                    || !is_directory(self.original, path) && is_needed());
+            if is_redone {
+                all.insert(path.as_path());
+                parents.extend(path.ancestors().skip(1).filter(|_| self.copy.contains_key(path)));
+            }
         }
-        // Nothing is taken out of a new directory that stays.
-        let is_transient = |it: &Path| {
-            !self.copy.contains_key(it) && doubts.get(it).is_some_and(|it| it.may_be_transient)
+        all
+    }
+
+    /// Dates the results before the files that others have changed meanwhile, so that `make` builds
+    /// them again. Each of those may be an input, because access times do not show every read.
+    /// Returns them, unless there are no results.
+    pub(super) fn outdate(&self, merged: &mut Merged) -> Vec<PathBuf> {
+        let is_file = |it: &&Item| matches!(it.form, Form::File(_) | Form::Link(_));
+        let is_input = |path: &&PathBuf| {
+            let theirs = self.original.get(*path);
+            self.copy.get(*path).filter(is_file).is_some()
+                && !merged.changed.contains(*path)
+                && self.baseline.differs(path, theirs)
+                && !(self.is_volatile && theirs.is_none() || self.sealed.contains(*path))
         };
-        let directory = path.ancestors().find(|it| !is_transient(it));
-        let is_leftover = doubt.may_be_transient
-            && directory.is_some_and(|it| self.copy.contains_key(it) && is_written(it));
-        if is_leftover && doubt.is_unrecorded && !self.is_asked {
-            return Err(MAY_BE_LEFT);
+        let inputs: Vec<PathBuf> = self.baseline.entries.keys().filter(is_input).cloned().collect();
+        // With a time that is not later than before, `make` would miss the change at home too.
+        let edited = inputs.iter().filter_map(|path| {
+            let then = self.baseline.entries[path].details.map(|it| it.modified);
+            Some(self.original.get(path)?.attributes.modified).filter(|now| Some(*now) > then)
+        });
+        let mut limit = edited.min();
+        let is_result = |path: &&PathBuf| {
+            merged.listing.get(*path).filter(is_file).is_some() && self.has_written(path)
+        };
+        let mut results = BTreeMap::<Time, Vec<PathBuf>>::new();
+        for path in merged.changed.iter().filter(is_result) {
+            results.entry(merged.listing[path].attributes.modified).or_default().push(path.clone());
         }
-        Ok(is_leftover)
+        for (time, paths) in results.iter().rev() {
+            limit = limit.filter(|limit| time >= limit).map(step_back);
+            let Some(earlier) = limit else { break };
+            for path in paths {
+                let dated = merged.listing.entry(path.clone());
+                dated.and_modify(|it| it.attributes.modified = earlier);
+            }
+        }
+        if results.is_empty() {
+            return Vec::new();
+        }
+        inputs
     }
 
     /// Decides about an entry that has the same fingerprint on both sides.
@@ -190,6 +261,13 @@ impl Sides<'_> {
             true => Verdict::Stays,
             false => Verdict::Becomes(item.into()),
         }
+    }
+}
+
+fn step_back((seconds, nanoseconds): Time) -> Time {
+    match nanoseconds - STEP {
+        rest @ 0.. => (seconds, rest),
+        rest => (seconds.saturating_sub(1), rest + 1_000_000_000),
     }
 }
 

@@ -4,6 +4,7 @@
 mod ancestor;
 mod baseline;
 mod destination;
+mod displaced;
 mod feed;
 pub(crate) mod fetch;
 mod locks;

@@ -1,17 +1,16 @@
 //! Writes to the original of a carried directory, as its user: when the job returns or has ended,
 //! and for a rollback.
 
-use super::ancestor::{changed, time_of, Ancestor, Inquiry};
+use super::ancestor::{changed, identify, time_of, Ancestor, Inquiry};
 use super::baseline::{self, Baseline, Intent, Known};
 use super::merge::{Merged, Sides, HAS_CHANGED};
 use super::update::{Present, Update};
-use super::{replaced, untrusted};
+use super::{displaced, replaced, untrusted};
 use crate::cluster::record::JobRecord;
 use crate::host::encryption::Encrypted;
 use crate::host::rights;
 use crate::job::carried::Place;
 use crate::job::lent::{printable, reach};
-use crate::job::writes::Purpose;
 use crate::job_files::copy::listing::{Chunks, Item, Listing};
 use crate::job_files::copy::scan::{Scan, Scanner};
 use crate::job_files::copy::walk::Tree;
@@ -24,7 +23,6 @@ use holon_checkpoint_file::is_checkpoint;
 use holon_filetree::{Applied, Origin};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
-use nix::mount::MsFlags;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
@@ -52,7 +50,6 @@ pub(super) struct Original {
     record: JobRecord,
     place: Place,
     is_partial: bool,
-    is_read_only: bool,
     is_rollback: bool,
     pub(super) tree: Tree,
     scanner: Scanner<Chunks>,
@@ -63,6 +60,10 @@ pub(super) struct Original {
     intent: Intent,
     /// See [`Merged::doubtful`].
     doubtful: Vec<PathBuf>,
+    /// The result of [`Sides::outdate`].
+    inputs: Vec<PathBuf>,
+    /// The files that a rollback creates again.
+    revived: Vec<PathBuf>,
     /// Between the commit and [`Self::close`].
     applied: Option<Applied>,
 }
@@ -116,13 +117,11 @@ impl Original {
         let label = if is_rollback { "rollback" } else { "write-back" };
         let origin = Origin { top: tree.place.clone(), job: Some(record.job), label: label.into() };
         replaced::recover(it, &record.account, Some(&tree.place))?;
-        let flags = record.carried[index].restrictions.mount_flags();
         let mut this = Self {
             node: it.node.clone(),
             record: record.clone(),
             place: Place::of(&it.node, record, index),
             is_partial: record.carried[index].is_partial,
-            is_read_only: flags.contains(MsFlags::MS_RDONLY),
             is_rollback,
             tree,
             scanner: Scanner::default(),
@@ -131,8 +130,11 @@ impl Original {
             update: Update::new(&it.node, &record.account, origin)?,
             intent: Intent::new(),
             doubtful: Vec::new(),
+            inputs: Vec::new(),
+            revived: Vec::new(),
             applied: None,
         };
+        this.update.keeps_renamed = is_rollback;
         this.find_baseline(it)?;
         Ok(this)
     }
@@ -295,9 +297,23 @@ impl Original {
             is_volatile: self.is_partial && is_volatile(&self.tree.place),
             in_use: &in_use,
             is_asked: matches!(sequel, Sequel::Asked),
-            is_read_only: self.is_read_only && !self.is_rollback,
+            is_rollback: self.is_rollback,
         };
-        let merged = sides.merge().map_err(|(path, why)| self.conflict(&path, why))?;
+        let mut merged = sides.merge().map_err(|(path, why)| self.conflict(&path, why))?;
+        if self.is_rollback {
+            displaced::check_room(&self.node, &self.tree, &merged)?;
+            let is_file = |path: &&PathBuf| copy.get(*path).is_some_and(|it| !it.is_directory());
+            let missing = merged.changed.iter().filter(|it| !original.contains_key(*it));
+            self.revived = missing.filter(is_file).cloned().collect();
+        } else {
+            self.inputs = sides.outdate(&mut merged);
+            self.inputs.retain(|it| !baseline.doubts.contains_key(it));
+        }
+        // A later pass of a return may displace more than this one.
+        let is_at_risk =
+            |path: &PathBuf| matches!(sequel, Sequel::GoesOn(_)) || merged.changed.contains(path);
+        let is_doubtful = self.baseline.is_guess() || baseline.doubts.keys().any(is_at_risk);
+        self.update.label(displaced::label(self.is_rollback, is_doubtful));
         self.check_safety(&original, &merged)?;
         let intended = |path: &PathBuf| (path.as_os_str().into(), copy.get(path).map(Known::of));
         self.intent = merged.changed.iter().map(intended).collect();
@@ -318,6 +334,7 @@ impl Original {
             self.apply(it)?;
         }
         replaced::report_doubts((self.record.job, &self.place), &self.doubtful);
+        displaced::report_inputs((self.record.job, &self.place), &self.inputs);
         Ok(())
     }
 
@@ -327,9 +344,14 @@ impl Original {
             self.baseline.store(&self.place)?;
         }
         baseline::put(&self.place, &self.place.intent(), &self.intent)?;
-        let purpose = if self.is_rollback { Purpose::Rollback } else { Purpose::WriteBack };
-        let _guard = it.jobs.writes.on_behalf_of(&self.record, &self.tree.place, purpose);
+        if !self.is_rollback {
+            it.jobs.writes.expect_write_back(&self.record);
+        }
         self.applied = self.update.apply()?;
+        if self.applied.as_ref().is_some_and(|it| it.outcome().is_applied) {
+            let files = identify(&self.tree, self.intent.iter().map(|it| path_of(&it.0)));
+            it.jobs.writes.credit(&self.record, &files, self.is_rollback);
+        }
         self.applied.iter().try_for_each(|it| self.update.require_complete(it.outcome()))
     }
 
@@ -354,8 +376,9 @@ impl Original {
         // If this has failed, the next attempt finds the intent.
         tidied.err().iter().for_each(warn);
         let outcome = self.update.finish(applied).inspect_err(warn).ok()?;
-        let what = if self.is_rollback { "rollback" } else { "write-back" };
-        replaced::report(&self.node, (self.record.job, &self.place), what, &outcome)
+        let at = (self.record.job, &self.place);
+        displaced::report(&self.node, at, self.update.origin(), &outcome, &self.revived);
+        replaced::reported(&self.place)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Looks after the users' stores, which have the versions that Holon has replaced or removed, and
 //! the journals of unfinished transactions.
 
-use super::baseline;
+use super::{baseline, displaced};
 use crate::host::rights;
 use crate::host::users::{account, Account};
 use crate::job::carried::Place;
@@ -25,7 +25,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// Beside the state directory, which users cannot enter. It has a store for each UID, and the
 /// entries of release 0.2.0, which are named `JOB-MILLISECONDS`.
-const DIR: &str = "holon-replaced";
+pub(super) const DIR: &str = "holon-replaced";
 /// How often the stores are tidied, apart from the start of the daemon.
 const UPKEEP_TIME: Duration = Duration::from_secs(600);
 /// How many of the removed files a report names.
@@ -65,7 +65,7 @@ pub(crate) fn kept_lock(user: &Account) -> Arc<Mutex<()>> {
     ALL.lock().entry(user.uid).or_default().clone()
 }
 
-fn note_event(node: &Node, job: u32, reason: String) {
+pub(super) fn note_event(node: &Node, job: u32, reason: String) {
     let (kind, job, reason) = (EventKind::FilesReplaced.into(), Some(job), Some(reason));
     node.note(EventRow { kind, job, reason, ..EventRow::default() });
 }
@@ -78,7 +78,7 @@ fn advice(id: Option<&String>) -> String {
 }
 
 /// The first `max` paths in parentheses, after a space.
-fn names(all: &[PathBuf], max: usize) -> String {
+pub(super) fn names(all: &[PathBuf], max: usize) -> String {
     let shown = |path: &PathBuf| printable(path.display().to_string());
     let mut names: Vec<_> = all.iter().take(max).map(shown).collect();
     names.extend((all.len() > max).then(|| "...".into()));
@@ -138,7 +138,7 @@ pub(super) fn report_doubts((job, place): (u32, &Place), doubtful: &[PathBuf]) {
 pub(super) fn reported(place: &Place) -> Option<String> {
     let load = |path: PathBuf| baseline::load::<String>(&path).ok().flatten();
     let all = [place.changes(), place.doubts()].into_iter().filter_map(load);
-    all.reduce(|one, other| format!("{one}; {other}"))
+    all.chain(displaced::reported(place)).reduce(|one, other| format!("{one}; {other}"))
 }
 
 /// Completes a user's interrupted transactions, or deletes what they have staged: all of them, or
@@ -151,13 +151,12 @@ pub(super) fn recover(it: &JobFiles, user: &Account, top: Option<&Path>) -> Resu
         // The user can write any origin to the store.
         let record = origin.job.and_then(|job| it.cluster.job(job));
         let record = record.filter(|record| record.account.uid == user.uid);
-        let what = if origin.label == "rollback" { "rollback" } else { "write-back" };
         match (result, record) {
             (Err(error), _) => first_error = first_error.and(Err(error.into())),
             // One with a leftover comes again.
             (Ok(Some(outcome)), Some(record)) if outcome.leftover.is_none() => {
                 let place = Place::at(&it.node, &record, &origin.top);
-                report(&it.node, (record.job, &place), what, &outcome);
+                displaced::report(&it.node, (record.job, &place), &origin, &outcome, &[]);
             }
             _ => {}
         }

@@ -253,6 +253,7 @@ impl Placing<'_> {
     /// Returns whether the job has got a private copy.
     fn run(&self, record: &mut JobRecord) -> Result<bool> {
         let (it, index, own) = (self.it, self.index, Some(self.it.node.own()));
+        record.carried[index].changes = self.before.and_then(|it| it.changes.clone());
         if record.account.is_tenant {
             // The path and the node's name are those of another cluster.
             record.carried[index].node = None;
@@ -364,7 +365,8 @@ impl Placing<'_> {
             self.report(&original.tree.place, len);
         }
         original.commit(self.it)?;
-        record.carried[self.index].changes = original.close();
+        let changes = &mut record.carried[self.index].changes;
+        *changes = original.close().or(changes.take());
         Ok(())
     }
 

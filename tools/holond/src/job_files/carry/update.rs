@@ -48,6 +48,9 @@ struct Plan {
 pub(super) struct Update {
     user: Account,
     origin: Origin,
+    /// Whether a file that has another name in the copy is written anew instead of renamed, so
+    /// that the store gets the present one.
+    pub(super) keeps_renamed: bool,
     store: Store,
     /// It begins with the first change.
     transaction: Option<Transaction>,
@@ -57,12 +60,25 @@ pub(super) struct Update {
 impl Update {
     pub(super) fn new(node: &Node, user: &Account, origin: Origin) -> Result<Self> {
         let store = kept_store(node, user)?;
-        Ok(Self { user: user.clone(), origin, store, transaction: None, plan: Plan::default() })
+        let (user, plan) = (user.clone(), Plan::default());
+        Ok(Self { user, origin, keeps_renamed: false, store, transaction: None, plan })
+    }
+
+    /// Gives the entry in the store this label, unless the transaction has begun.
+    pub(super) fn label(&mut self, label: &str) {
+        if self.transaction.is_none() {
+            self.origin.label = label.into();
+        }
+    }
+
+    pub(super) fn origin(&self) -> &Origin {
+        &self.origin
     }
 
     /// Begins a pass.
     pub(super) fn begin(&mut self, present: &Present<'_>, merged: &Merged) -> Result<()> {
-        let Self { user, origin, store, transaction, plan } = self;
+        let Self { user, origin, keeps_renamed, store, transaction, plan } = self;
+        let keeps_renamed = *keeps_renamed;
         let earlier = std::mem::take(plan).drafts;
         if merged.changed.is_empty() && transaction.is_none() {
             return Ok(());
@@ -76,7 +92,8 @@ impl Update {
                 }
             };
             let (uid, top, taken) = (user.uid, origin.top.as_path(), HashSet::new());
-            Planner { transaction, plan, earlier, present, merged, uid, top, taken }.run()
+            Planner { transaction, plan, earlier, present, merged, uid, top, keeps_renamed, taken }
+                .run()
         });
         planned.map_err(|error| match error.downcast_ref() {
             Some(Error::Changed(path)) => Conflict(path.clone(), HAS_CHANGED.into()).into(),
@@ -175,6 +192,7 @@ struct Planner<'a> {
     merged: &'a Merged,
     uid: u32,
     top: &'a Path,
+    keeps_renamed: bool,
     /// The files that have been found to live on, by their first present names.
     taken: HashSet<&'a Path>,
 }
@@ -211,15 +229,21 @@ impl<'a> Planner<'a> {
                 names.push(path);
             }
         }
-        let mut inodes = HashMap::<u64, Vec<&Path>>::new();
+        // The subvolumes of a Btrfs repeat numbers, and its snapshots birth times too. The first
+        // names tell such files apart, because the scan has compared the devices.
+        let mut inodes = HashMap::<u64, BTreeMap<&Path, Vec<&Path>>>::new();
         for (path, item) in present.iter().filter(|it| matches!(it.1.form, Form::File(_))) {
-            inodes.entry(item.number).or_default().push(path);
+            let files = inodes.entry(item.number).or_default();
+            files.entry(first_name(path, item)).or_default().push(path);
         }
         for (item, names) in groups.values() {
             match &item.form {
                 Form::File(chunks) => {
-                    let olds = inodes.get(&item.number).map_or(&[][..], Vec::as_slice);
-                    let source = self.source(item, names, olds);
+                    let files = inodes.get(&item.number).into_iter().flat_map(BTreeMap::values);
+                    let mut files: Vec<_> = files.collect();
+                    files
+                        .sort_by_key(|olds| !olds.iter().any(|it| names.binary_search(it).is_ok()));
+                    let source = files.into_iter().find_map(|olds| self.source(item, names, olds));
                     self.file(item, chunks, names, source)?;
                 }
                 _ => self.other(item, names)?,
@@ -254,14 +278,15 @@ impl<'a> Planner<'a> {
 
     /// The present file of which `item` is a version, if the job has only renamed it or changed it
     /// in place. Any other file is replaced, so that its other links and its readers keep the old
-    /// content. `olds` are the present names of the inode with the same number.
+    /// content. `olds` are the present names of an inode with the same number.
     fn source(&mut self, item: &Item, names: &[&Path], olds: &[&'a Path]) -> Option<&'a Path> {
         let first = *olds.first()?;
         let born = self.present.listing[first].born;
         let is_same = item.born == born || item.born.is_none() && self.present.trusts_numbers;
         let is_free = |old: &&Path| {
             !(self.present.is_torn)(old)
-                && (names.binary_search(old).is_ok() || self.merged.changed.contains(*old))
+                && (names.binary_search(old).is_ok()
+                    || !self.keeps_renamed && self.merged.changed.contains(*old))
         };
         (is_same && olds.iter().all(is_free) && self.taken.insert(first)).then_some(first)
     }

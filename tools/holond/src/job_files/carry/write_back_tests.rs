@@ -2,6 +2,7 @@
 
 mod merging;
 mod released;
+mod rollbacks;
 mod shared;
 
 use super::baseline::Baseline;
@@ -331,7 +332,7 @@ fn a_missing_temporary_file_comes_back_only_if_the_job_uses_it() {
         is_volatile: true,
         in_use: &["open".into()].into(),
         is_asked: false,
-        is_read_only: false,
+        is_rollback: false,
     };
     let merged = sides.merge().expect("no conflict").listing;
     assert!(merged.keys().eq(["", "d", "d/changed", "open"].map(Path::new)));

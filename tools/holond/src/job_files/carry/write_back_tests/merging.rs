@@ -6,19 +6,16 @@ use crate::job_files::carry::moving;
 use nix::mount::{mount, umount2, MntFlags, MsFlags};
 use nix::sched::{unshare, CloneFlags};
 
-/// The copy is not mounted `strictatime` here.
-const READ: &str = "touch -a";
-
 impl Bench {
-    fn retry(&self) -> Result<Option<String>, crate::rpc::CallError> {
+    pub(super) fn retry(&self) -> Result<Option<String>, crate::rpc::CallError> {
         self.it.cluster.call(0, &RetryWriteBack { job: JOB }, ACTION_TIME)
     }
 
-    fn files(&self) -> String {
+    pub(super) fn files(&self) -> String {
         sh(&self.original, "echo $(grep -r . | sort)").trim_end().into()
     }
 
-    fn inode(&self, name: &str) -> u64 {
+    pub(super) fn inode(&self, name: &str) -> u64 {
         fs::metadata(self.original.join(name)).expect("there").ino()
     }
 
@@ -55,14 +52,14 @@ fn with_own_mounts(work: impl FnOnce() + Send) {
     std::thread::scope(|scope| scope.spawn(work).join()).expect("no panic");
 }
 
-fn sh_as_root(directory: &Path, script: &str) {
+pub(super) fn sh_as_root(directory: &Path, script: &str) {
     let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output();
     let output = output.expect("sh");
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Unmounts a file system that all threads see.
-struct Mounted(PathBuf);
+pub(super) struct Mounted(pub(super) PathBuf);
 
 impl Drop for Mounted {
     fn drop(&mut self) {
@@ -202,7 +199,7 @@ fn the_jobs_of_a_sweep_share_a_directory() {
     let next = JobRecord { job: JOB + 1, ..bench.record() }.in_state(JobState::Running);
     bench.it.cluster.state().jobs.merge(next);
     bench.leave(":");
-    sh(&bench.copy, &format!("{READ} . input; mkdir out; echo 1 >out/a"));
+    sh(&bench.copy, "mkdir out; cat input >out/a");
     sh(&bench.original, "echo 2 >log-b; mkdir out; echo 1 >out/b");
     assert_eq!((bench.end(), bench.files()), (None, "input:1 log-b:2 out/a:1 out/b:1".into()));
 }
@@ -228,58 +225,30 @@ fn the_second_job_from_one_checkpoint_file_does_not_wait_for_the_first() {
 }
 
 #[test]
-fn a_changed_input_is_a_conflict_until_the_user_asks() {
+fn results_are_dated_before_a_changed_input_however_it_was_read() {
     holon_simkit::needs_root!();
-    let bench = Bench::new(true, "echo old >src; touch -d 2020-01-01 src");
+    for change in ["echo new >src", "echo new >next; mv next src"] {
+        let bench = Bench::new(true, "echo old >src; touch -d 2020-01-01 src");
+        bench.leave(":");
+        sh(&bench.original, &format!("{change}; touch -d 2021-01-01 src"));
+        // A reflink sets no access time either.
+        sh(&bench.copy, "dd if=src of=out iflag=noatime; touch -d tomorrow last; ln out same");
+        assert_eq!((bench.end(), bench.files()), (None, "out:old same:old src:new".into()));
+        assert_eq!(sh(&bench.original, "echo $(ls -t)"), "src last out same\n");
+        let note = bench.record().results_note().expect("told");
+        assert!(note.contains("1 file (src) changed while"), "{note}");
+    }
+}
+
+#[test]
+fn a_removed_input_is_named_and_leaves_the_times_alone() {
+    holon_simkit::needs_root!();
+    let bench = Bench::new(false, "echo 1 >data; ln -s data current");
     bench.leave(":");
-    sh(&bench.original, "echo new >src");
-    sh(&bench.copy, &format!("cp src out; {READ} src"));
-    let why = bench.end().expect("kept");
-    assert!(why.contains("src has changed") && why.contains("has read"), "{why}");
-    assert_eq!(bench.files(), "src:new");
-    assert!(bench
-        .it
-        .cluster
-        .call(0, &MeasureResults { job: JOB }, ACTION_TIME)
-        .is_ok_and(|it| it > 0));
-    assert_eq!((bench.retry(), bench.files()), (Ok(None), "out:old src:new".into()));
-}
-
-#[test]
-fn a_read_through_the_mount_of_a_copy_is_noticed() {
-    holon_simkit::needs_root!();
-    for (script, is_read) in [("cat src >out", true), ("ls -l >/dev/null; echo 1 >out", false)] {
-        let bench = Bench::new(false, "echo old >src; touch -d 2020-01-01 src");
-        bench.leave(":");
-        let copy = crate::job::carried::mount(&bench.it.node, &bench.record(), 0, true);
-        with_own_mounts(|| {
-            // The mount of the state directory need not keep access times.
-            let setup = "mount --bind holon holon; mount -o remount,bind,noatime holon";
-            sh_as_root(bench.top.path(), setup);
-            copy.mount(Path::new("/")).expect("mounted");
-            sh(&bench.original, script);
-        });
-        sh(&bench.original, "echo new >src");
-        let why = bench.end();
-        assert_eq!(why.as_ref().map(|it| it.contains("has read")), is_read.then_some(true));
-        assert_eq!(bench.files(), if is_read { "src:new" } else { "out:1 src:new" }, "{why:?}");
-    }
-}
-
-#[test]
-fn a_followed_link_and_a_read_only_file_count_as_inputs() {
-    holon_simkit::needs_root!();
-    for (name, is_read_only) in [("current", false), ("data", true)] {
-        let bench = Bench::new(false, "echo 1 >data; ln -s data current");
-        bench.leave(":");
-        let json = format!(r#"{{"read_only":{is_read_only}}}"#);
-        let restrictions: Restrictions = serde_json::from_str(&json).expect("valid");
-        bench.it.cluster.change_job(JOB, |it| it.carried[0].restrictions = restrictions);
-        sh(&bench.copy, &format!("{READ} -h -d tomorrow current"));
-        sh(&bench.original, &format!("rm {name}; echo 2 >{name}"));
-        let why = bench.end().expect("kept");
-        assert!(why.contains(&format!("{name} has changed")) && why.contains("has read"), "{why}");
-    }
+    let time = sh(&bench.copy, "cp current out; stat -c %y out");
+    sh(&bench.original, "rm current");
+    assert_eq!((bench.end(), sh(&bench.original, "stat -c %y out")), (None, time));
+    assert!(bench.record().results_note().is_some_and(|it| it.contains("(current) changed")));
 }
 
 #[test]
@@ -291,6 +260,8 @@ fn a_conflict_can_be_resolved_and_removals_are_reported() {
     sh(&bench.original, "echo mine >note");
     assert!(bench.end().is_some() && bench.retry().is_err());
     let note = bench.record().results_note().expect("told");
+    let size = bench.it.cluster.call(0, &MeasureResults { job: JOB }, ACTION_TIME);
+    assert!(size.is_ok_and(|it| it > 0));
     assert!(note.contains("job fetch 3") && note.contains("files recover job-3"), "{note}");
     sh(&bench.original, "rm note");
     let note = bench.retry().expect("written").expect("told");
@@ -371,13 +342,16 @@ fn a_rollback_undoes_only_what_the_job_has_written() {
         assert_eq!(bench.roll_back(&reader, Some(Writes::fixed(&own, Author::Other))), is_partial);
         sh(if is_partial { &bench.copy } else { &bench.original }, "echo 3 >out");
         assert_eq!(bench.end(), None);
-        assert_eq!(bench.files(), "new/mine:2 notes:2 out:3 state:1 thesis:2");
+        // Only a rollback in place undoes anything.
+        let undone = "new/mine:2 notes:2 out:3 state:1 thesis:2";
+        let left = "junk:2 new/job:2 new/mine:2 notes:2 out:3 state:2 thesis:2";
+        assert_eq!(bench.files(), if is_partial { left } else { undone });
         assert!(bench.record().results_note().is_some_and(|it| it.contains("junk")));
     }
 }
 
 #[test]
-fn a_rollback_removes_nothing_that_it_cannot_bring_back() {
+fn the_moves_of_a_lost_run_stay() {
     holon_simkit::needs_root!();
     let files = "mkdir box; echo 1 | tee box/a state task; echo 2 >update";
     let mut bench = Bench::new(true, &format!("{files}; echo 3 >own"));
@@ -390,20 +364,21 @@ fn a_rollback_removes_nothing_that_it_cannot_bring_back() {
     let moves = "mv box crate; mv task done; mv update state; mv own moved";
     sh(&bench.original, &format!("sleep 0.1; mkdir done; {moves}; echo 4 >done/junk"));
     assert!(bench.roll_back(&reader, Some(Writes::fixed(&[], Author::Job))));
-    assert_eq!((bench.end(), bench.files()), (None, "crate/a:1 done/task:1 own:3 state:2".into()));
+    let files = "crate/a:1 done/junk:4 done/task:1 moved:3 state:2";
+    assert_eq!((bench.end(), bench.files()), (None, files.into()));
 }
 
 #[test]
 fn an_entry_with_a_doubtful_author_is_not_rolled_back() {
     holon_simkit::needs_root!();
-    for author in [Author::Both, Author::Unknown] {
+    for (script, expected) in [(":", "state:2"), ("echo 3 >state", "state:3")] {
         let bench = Bench::new(false, "echo 1 >state");
         let reader = bench.checkpoint(|_| ());
         sh(&bench.original, "echo 2 >state");
-        assert!(bench.roll_back(&reader, Some(Writes::fixed(&[], author))));
-        sh(&bench.copy, "echo 3 >state");
-        assert!(bench.end().is_some());
-        assert_eq!(bench.files(), "state:2");
+        assert!(bench.roll_back(&reader, Some(Writes::fixed(&[], Author::Unknown))));
+        sh(&bench.copy, script);
+        assert_eq!((bench.end(), bench.files()), (None, expected.into()));
+        assert!(bench.record().results_note().is_some_and(|it| it.contains("(state)")));
     }
 }
 
@@ -416,10 +391,8 @@ fn without_a_record_only_what_the_restored_run_writes_is_replaced() {
     sh(&bench.original, "mkdir parts; echo 2 | tee state thesis notes parts/1; sleep 0.02");
     assert!(bench.roll_back(&reader, None));
     sh(&bench.copy, "mkdir parts; echo 3 | tee state parts/2");
-    assert!(bench.end().is_some_and(|why| why.contains("parts/1 may be a leftover")));
-    assert_eq!(bench.files(), "notes:2 parts/1:2 state:2 thesis:2");
-    bench.retry().expect("written");
-    assert_eq!(bench.files(), "notes:2 parts/2:3 state:3 thesis:2");
+    assert_eq!(bench.end(), None);
+    assert_eq!(bench.files(), "notes:2 parts/1:2 parts/2:3 state:3 thesis:2");
     assert_eq!(bench.kept("state"), "2\n");
 }
 
@@ -466,12 +439,12 @@ fn the_last_moment_before_a_crash_does_not_block_the_results() {
     let reader = bench.checkpoint(|_| ());
     let last = "mkdir mine; echo 2 | tee state draft mine/new parts/1 thesis text/new notes";
     sh(&bench.original, &format!("{last}; sleep 0.02"));
-    let writes = Writes::fixed(&[("notes", Author::Other)], Author::Blind);
+    let writes = Writes::fixed(&[("notes", Author::Other)], Author::Unknown);
     assert!(bench.roll_back(&reader, Some(writes)));
     sh(&bench.copy, "echo 3 | tee state.new parts/2; mv state.new state");
-    let merged = "draft:2 mine/new:2 notes:2 parts/2:3 state:3 text/new:2 thesis:2";
+    let merged = "draft:2 mine/new:2 notes:2 parts/1:2 parts/2:3 state:3 text/new:2 thesis:2";
     assert_eq!((bench.end(), bench.files()), (None, merged.into()));
-    assert_eq!(bench.kept("parts/1"), "2\n");
+    assert_eq!(bench.kept("state"), "2\n");
 }
 
 #[test]
@@ -483,7 +456,8 @@ fn a_checkpoint_from_before_the_departure_is_the_ancestor() {
     bench.leave("echo 2 | tee state thesis");
     let writes = Writes::fixed(&[("state", Author::Job)], Author::Other);
     assert!(bench.roll_back(&reader, Some(writes)));
-    assert_eq!((bench.end(), bench.files()), (None, "state:1 thesis:2".into()));
+    sh(&bench.copy, "echo 3 >>state");
+    assert_eq!((bench.end(), bench.files()), (None, "state:1 state:3 thesis:2".into()));
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn write(dir: &Path) {
 
     let mut known = Baseline::of_departure(&listing, &job);
     let found = Doubt::state(listing.get(input));
-    let doubt = Doubt { found, is_likely_own: true, may_be_transient: false, is_unrecorded: true };
+    let doubt = Doubt { found, is_likely_own: true, is_unrecorded: true, ..Doubt::default() };
     known.doubts.insert(input.into(), doubt);
     known.store(&place).expect("stored");
     let intent: Intent = vec![("input".into(), Some(known.entries[input])), ("link".into(), None)];

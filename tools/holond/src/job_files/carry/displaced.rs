@@ -1,0 +1,136 @@
+//! Makes a wrong guess about the author of a change harmless. What a merge displaces after a
+//! restore is named, and its entry in the store is [held](Origin::is_held).
+
+use super::baseline;
+use super::merge::Merged;
+use super::replaced::{self, names, note_event};
+use crate::host::planted::{self, Bug};
+use crate::host::rights;
+use crate::job::carried::Place;
+use crate::job_files::copy::walk::Tree;
+use crate::node::Node;
+use anyhow::{ensure, Result};
+use holon_filetree::{Capacity, Origin, Outcome};
+use nix::fcntl::OFlag;
+use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+/// How many files of each kind a report names. `files list` has all that are kept.
+const NAMES_MAX: usize = 20;
+const INPUT_NAMES_MAX: usize = 5;
+/// How many reports about held entries the job's record repeats.
+const REPORTS_MAX: usize = 4;
+
+/// The label of a transaction. A write-back `is_doubtful` if it may displace another's change.
+pub(super) fn label(is_rollback: bool, is_doubtful: bool) -> &'static str {
+    match (is_rollback, is_doubtful) {
+        _ if planted::has_bug(Bug::ExpireDisplaced) => "write-back",
+        (true, _) => Origin::ROLLBACK,
+        (false, true) => Origin::AFTER_RESTORE,
+        (false, false) => "write-back",
+    }
+}
+
+/// Fails unless the store has room for what a rollback displaces. On its own file system, that is
+/// only renamed, or else the transaction checks for room.
+pub(super) fn check_room(node: &Node, tree: &Tree, merged: &Merged) -> Result<()> {
+    let store = node.state_dir.with_file_name(replaced::DIR);
+    let device = store.metadata()?.dev();
+    let space = |path: &PathBuf| {
+        let data = tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW).ok()?.metadata().ok()?;
+        let is_copied = data.is_file() && data.dev() != device;
+        is_copied.then(|| ((data.dev(), data.ino()), data.blocks().saturating_mul(512)))
+    };
+    let measure = || Ok(merged.changed.iter().filter_map(space).collect::<HashMap<_, _>>());
+    let needed: u64 = rights::with(tree.user.as_ref(), measure)?.values().sum();
+    let room = Capacity::available_for(&store);
+    ensure!(
+        needed <= room,
+        "the files that a rollback displaces take {} MiB, but {} has room for {} MiB",
+        needed.div_ceil(1 << 20),
+        store.display(),
+        room >> 20
+    );
+    Ok(())
+}
+
+/// The reports about held entries. Unlike that of [`replaced::report`], no later one replaces them.
+fn reports(place: &Place) -> PathBuf {
+    place.copy().with_extension("displaced")
+}
+
+fn inputs(place: &Place) -> PathBuf {
+    place.copy().with_extension("inputs")
+}
+
+fn count(all: &[PathBuf]) -> String {
+    format!("{} {}", all.len(), if all.len() == 1 { "file" } else { "files" })
+}
+
+/// Reports what a transaction has done. `revived` has the files that a rollback has created again.
+pub(super) fn report(
+    node: &Node,
+    (job, place): (u32, &Place),
+    origin: &Origin,
+    outcome: &Outcome,
+    revived: &[PathBuf],
+) {
+    if !origin.is_held() {
+        replaced::report(node, (job, place), "write-back", outcome);
+        return;
+    }
+    outcome.leftover.iter().for_each(|why| log::warn!("job {job}: {why}"));
+    let revived = if outcome.is_applied { revived } else { &[] };
+    let kinds = [
+        ("replaced", &outcome.replaced[..]),
+        ("removed", &outcome.removed[..]),
+        ("brought back", revived),
+    ];
+    let text = |has_names: bool| {
+        let parts = kinds.iter().filter(|it| !it.1.is_empty()).map(|(verb, all)| {
+            let names = if has_names { names(all, NAMES_MAX) } else { String::new() };
+            format!("{verb} {}{names}", count(all))
+        });
+        let summary = parts.reduce(|one, other| format!("{one} and {other}"))?;
+        let what = if origin.label == Origin::ROLLBACK { "rollback" } else { "write-back" };
+        let advice = outcome.kept.as_ref().map(|id| {
+            format!(
+                "; `clusterctl files recover {id}` brings the previous versions back, which are \
+                 kept until `clusterctl files free {id}`"
+            )
+        });
+        Some(format!("a {what} {summary}{}", advice.unwrap_or_default()))
+    };
+    // Every user can read events, so this names no file.
+    let Some((event, text)) = text(false).zip(text(true)) else { return };
+    note_event(node, job, event);
+    let mut all: Vec<String> = baseline::load(&reports(place)).ok().flatten().unwrap_or_default();
+    all.push(text);
+    all.drain(..all.len().saturating_sub(REPORTS_MAX));
+    if let Err(error) = baseline::put(place, &reports(place), &all) {
+        log::warn!("job {job}: {error:#}");
+    }
+}
+
+/// Reports the files that others have changed while the job had their old versions.
+pub(super) fn report_inputs((job, place): (u32, &Place), changed: &[PathBuf]) {
+    if changed.is_empty() {
+        return;
+    }
+    let text = format!(
+        "{}{} changed while the job worked in a copy, so its results may be out of date",
+        count(changed),
+        names(changed, INPUT_NAMES_MAX)
+    );
+    if let Err(error) = baseline::put(place, &inputs(place), &text) {
+        log::warn!("job {job}: {error:#}");
+    }
+}
+
+/// The results of [`report`] and [`report_inputs`] for a place.
+pub(super) fn reported(place: &Place) -> Vec<String> {
+    let mut all: Vec<String> = baseline::load(&reports(place)).ok().flatten().unwrap_or_default();
+    all.extend(baseline::load::<String>(&inputs(place)).ok().flatten());
+    all
+}
