@@ -88,10 +88,10 @@ def finish(job, status=0):
     return said
 
 
-def is_delivered(said):
-    """The second half replaces and removes files of the first, and nothing else is reported."""
+def is_delivered(said, further=""):
+    """The second half replaces and removes files of the first, and only `further` follows that."""
     report = r"[^;]* a write-back replaced \d+ files? and removed 4 files \(parts/[^;]*; [^;]*"
-    assert re.fullmatch(report, said) and "clusterctl files recover" in said, said
+    assert re.fullmatch(report + further, said) and "clusterctl files recover" in said, said
 
 
 def kept_items(job, kind):
@@ -112,7 +112,7 @@ def write_back():
         # The second half reaches the copy through holonfs.
         sh(f"clusterctl migrate {job} --to node2")
         sh("echo later >neighbour", work)
-        is_delivered(finish(job))
+        is_delivered(finish(job), r"; 1 file \(neighbour\) changed while [^;]*")
     same(sh("cat neighbour; rm neighbour", work), "later")
     same(sh(DIGESTS, work), FILES)
     same(on("node2", f"cat {work}/*; rm -r {work}"), "other")
@@ -215,10 +215,36 @@ def sweep() -> None:
         for name, job in jobs.items():
             sh(f"clusterctl job exec {job} -- sh -ec 'cd {work}; echo 2 | tee -a {name} {name}2'")
         sh("echo 2 | tee -a thesis notes", work)
-        sh(f"clusterctl restore {jobs['a']}")
+        subprocess.run(["systemctl", "restart", "holond"], check=True)
+        has(sh(f"clusterctl restore {jobs['a']}"), "replaced 1 file (a) and removed 1 file (a2)")
         same(copies(jobs["a"]), [None])
         same(sh("echo $(grep . *)", work), "a:1 b:1 b:2 b2:2 input:1 notes:2 thesis:1 thesis:2")
         has(sh(f"clusterctl job show {jobs['a']}"), "(a2)")
+        [item] = kept_items(jobs["a"], "versions")
+        same(item["expires"], None)
+        sh(f"clusterctl files recover {item['id']}")
+        same(sh("echo $(cat a a2)", work), "1 2 2")
+
+
+def rolled_back() -> None:
+    """A rollback undoes what a job has written from another node, and leaves a line of the user."""
+    work = fresh("rolled-back")
+    # It waits before its last step, because the checkpoint of a job that has ended is deleted.
+    run = "clusterctl run -d --no-balance --portable -- python3 -S ledger.py 13 0 7,13 2>/dev/null"
+    with killing(sh(run, work)) as job:
+        eventually("the first half", lambda: "step 6" in sh(f"clusterctl job logs {job}"))
+        sh(f"clusterctl job exec {job} -- sh -ec 'echo 1 >{work}/rows'")
+        before = sh(f"clusterctl checkpoint {job} >/dev/null; echo mine >>rows; {DIGESTS}", work)
+        sh(f"clusterctl migrate {job} --to node2")
+        sh(f"clusterctl job kill {job} -s USR1")
+        eventually("the second half", lambda: "step 12" in sh(f"clusterctl job logs {job}"))
+        has(sh(f"clusterctl restore {job}"), "a rollback replaced 3 files (journal, latest, table)")
+        same((copies(job), sh(DIGESTS, work)), ([None], before))
+        has(sh(f"clusterctl job show {job}"), "clusterctl files recover")
+        sh(f"clusterctl job kill {job} -s USR1")
+        eventually("the second half", lambda: "step 12" in sh(f"clusterctl job logs {job}"))
+        said = sh(f"clusterctl job kill {job} -s USR1; clusterctl job wait {job}")
+        has(said, "a rollback replaced")
 
 
 def common_input() -> None:
@@ -268,20 +294,18 @@ def leave():
     """Starts two jobs for a power cut of node1. Only the first has left it by then."""
     job = start(fresh("crashed"), "--checkpoint-every 1h --name crashed")
     sh(f"clusterctl checkpoint {job}; echo later >{TOP}/crashed/notes; sync")
-    sh(f"clusterctl job exec {job} -- sh -c 'echo lost >{TOP}/crashed/undone; sync'")
+    sh(f"clusterctl job exec {job} -- sh -c 'echo lost >{TOP}/crashed/leftover; sync'")
     move(start(fresh("left"), "--portable --name left"), "node2")
 
 
 def after_the_boot():
     for name in ["left", "crashed"]:
         eventually(f"the results of {name}", lambda name=name: copies(name) == [None])
-    same(sh("cat notes; rm notes", f"{TOP}/crashed"), "later")
+    same(sh("cat notes leftover; rm notes leftover", f"{TOP}/crashed"), "later\nlost")
+    has(sh("clusterctl job show crashed"), "(leftover, notes) were left alone")
     for name in ["left", "crashed"]:
         same(sh(DIGESTS, f"{TOP}/{name}"), FILES)
         same(sh(f"clusterctl job logs {name}"), OUTPUT)
-    [kept_id] = [it["id"] for it in kept_items(show("crashed")["job"], "versions")]
-    sh(f"clusterctl files recover {kept_id} undone --to {TOP}/recovered")
-    same(sh(f"cat {TOP}/recovered/undone"), "lost")
     sh(f"rm -r {TOP}")
 
 

@@ -1,9 +1,9 @@
 """A computation that appends to, overwrites, renames and deletes files in its working directory.
 
-Usage: ledger.py STEPS [PAUSE_SECONDS [GATE_STEP [hurry]]]
+Usage: ledger.py STEPS [PAUSE_SECONDS [GATE_STEP,... [hurry]]]
 
 Each step depends on the program's memory and on all its files, so the output changes if either is
-rolled back without the other. Before GATE_STEP it waits for SIGUSR1; an earlier signal counts.
+rolled back without the other. Before a GATE_STEP it waits for SIGUSR1; an earlier one counts.
 With `hurry`, an earlier signal also ends the pauses.
 """
 
@@ -35,7 +35,7 @@ def main(steps: str, pause: str = "0", gate: str = "0", hurry: str = "") -> None
     table = os.open("table", os.O_RDWR | os.O_CREAT, 0o644)
     value = 0
     for step in range(1, int(steps) + 1):
-        if step == int(gate):
+        if str(step) in gate.split(","):
             signal.sigwait([signal.SIGUSR1])
         entry = f"{step} {value:08x}\n".encode()
         os.write(journal, entry)

@@ -27,5 +27,5 @@ pub(super) fn survives(story: &mut Story) -> Result<()> {
     story.say("node3 boots again.");
     story.cluster().boot(3)?;
     ledger.has_results(story.cluster(), 3, &ledger.directory)?;
-    story.verify("its directory on node3 has the files of an undisturbed run", true)
+    story.verify("its directory on node3 has the results of an undisturbed run", true)
 }

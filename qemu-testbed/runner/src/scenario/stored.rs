@@ -68,18 +68,12 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
         user(format!("clusterctl job move {job} --to {replica} && clusterctl restore {job}"))?;
         println!("{}", user(format!("clusterctl checkpoint {job}"))?);
         cannot_write()?;
-        // NFS has no record of writes, so the first run's leftovers are removed only on request.
         reaches(cluster, 1, job, 1)?;
         let end = format!("clusterctl job kill {job} -s USR1 && clusterctl job wait {job} 2>&1");
-        let said = user(format!("{end} || test $? = 125"))?;
-        ensure!(said.contains("may be a leftover"), "`job wait` has said: {said}");
-        let said = user(format!("clusterctl files recover job-{job} 2>&1"))?;
-        // The first run may have been stopped before it could rename `latest.new`. Nothing tells
-        // that from a file of the user's, so both have to stay, and to be named.
-        let doubtful = "grep -qx mine notes && { ! rm latest.new 2>/dev/null || echo latest.new; }";
-        let left = user(format!("cd {} && {doubtful} && rm notes", ledger.directory))?;
-        let names = if left.is_empty() { "(notes) was" } else { "(latest.new, notes) were" };
-        ensure!(said.contains(&format!("{names} left alone")), "`files recover` has said: {said}");
+        let said = user(end)?;
+        // NFS has no record of writes, so nothing tells this from a leftover of the first run.
+        user(format!("cd {} && grep -qx mine notes && rm notes", ledger.directory))?;
+        ensure!(said.contains("notes") && said.contains("left alone"), "`job wait` says: {said}");
         let output = user(format!("clusterctl job logs {job}"))?;
         ensure!(output == ledger.output, "the job has printed:\n{output}");
         ledger.has_results(cluster, 3, "/srv/shared/upkeep")

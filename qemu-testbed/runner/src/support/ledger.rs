@@ -53,10 +53,26 @@ impl Ledger {
         let mut found = String::new();
         let waited = eventually("the results", SOON, || {
             found = cluster.sh(node, &format!("cd {path} && {DIGEST}; true"))?;
-            Ok((found == self.files).then_some(()))
+            let jobs = cluster.sh(node, "clusterctl job list -a -o json")?;
+            let is_result = |line: &&str| {
+                self.files.lines().any(|it| it == *line) || !self.is_leftover(line, &jobs)
+            };
+            Ok(found.lines().filter(is_result).eq(self.files.lines()).then_some(()))
         });
         ensure!(waited.is_ok(), "{path} on node{node} has\n{found}\ninstead of\n{}", self.files);
         Ok(())
+    }
+
+    /// Whether the list of `jobs` says that the file in this line of a digest was left alone.
+    fn is_leftover(&self, line: &str, jobs: &str) -> bool {
+        let list: Value = serde_json::from_str(jobs).unwrap_or_default();
+        let all = list["items"].as_array().into_iter().flatten();
+        let carried = all.filter_map(|job| job["carried"].as_array()).flatten();
+        let own = carried.filter(|it| it["path"] == *self.directory);
+        let notes = own.filter_map(|it| it["changes"].as_str()).flat_map(|it| it.split("; "));
+        let mut names =
+            notes.filter(|it| it.contains("left alone")).flat_map(|it| it.split(['(', ',', ')']));
+        names.any(|name| line.ends_with(&format!(" ./{}", name.trim())))
     }
 }
 

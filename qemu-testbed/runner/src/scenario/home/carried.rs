@@ -16,9 +16,9 @@ pub(super) fn directory(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// What was kept can be listed, delivered, recovered and freed, and a copy keeps restrictions. One
-/// job of a sweep is rolled back alone, and two jobs carry a common input.
+/// job of a sweep is rolled back alone, another from a second node, and two carry a common input.
 pub(super) fn kept(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "checkpoint/carry.py kept restricted sweep common_input")
+    play(cluster, "checkpoint/carry.py kept restricted sweep rolled_back common_input")
 }
 
 /// A write-back to a full disk leaves the old version.
