@@ -52,8 +52,8 @@ reasons! {
         ChildDetached: Move "is away from home, and shares a file, memory or a process group with \
             a process from which an exit has separated it."
             "The balancer moves them only together, and only home. Use clusterctl migrate.";
-        BelowSubreaper: Move "has a subreaper above it, which would miss its orphans."
-            "The balancer moves it only with that ancestor. Use clusterctl migrate.";
+        BelowSubreaper: Move "has a subreaper in or above its tree."
+            "The balancer leaves a subreaper and its descendants at home. Use clusterctl migrate.";
         ChildWatched: Move "has a descendant or thread whose pidfd another process holds, and \
             would take the move for its exit."
             "The balancer moves it only with that process. Use clusterctl migrate.";

@@ -179,11 +179,14 @@ fn clone(flags: u64, exit_signal: u64, caller: &dyn Caller) -> Verdict {
 
 fn prctl(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     const SET_PDEATHSIG: u32 = 1;
+    const SET_CHILD_SUBREAPER: u32 = 36;
     const SET_NO_NEW_PRIVS: u32 = 38;
     const GET_AUXV: u32 = 0x4155_5856;
     const SET_VMA: u32 = 0x5356_4d41;
     match int(args[0]) {
         SET_PDEATHSIG => relatives::check(Call::prctl, args, caller),
+        // It may adopt a child in a session or group that no restore could put it into.
+        SET_CHILD_SUBREAPER if args[1] != 0 => pins(caller),
         // A restored child would inherit the flag.
         SET_NO_NEW_PRIVS if caller.has_children() => pins(caller),
         // These are credentials of one thread.

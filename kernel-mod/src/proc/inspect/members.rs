@@ -90,7 +90,9 @@ pub(crate) fn snapshot(
         other => other?,
     }
     note_address(&mut members, root, scope, cause);
-    if is_automatic && is_at_home && has_subreaper_above(task) {
+    // One in the tree may adopt a child that could not return with it.
+    let has_subreaper = || members.all.iter().any(|it| it.task.attributes().subreaper != 0);
+    if is_automatic && is_at_home && (has_subreaper() || has_subreaper_above(task)) {
         members.structural_blocker.get_or_insert((Fact::BelowSubreaper, 0));
     }
     if is_automatic && is_at_home && task.has_outside_pidfd() {
