@@ -18,8 +18,8 @@ use crate::host::{systemd, tasks, text};
 use crate::job::lifecycle::{end, loss};
 use crate::job::Jobs;
 use crate::kernel::Device;
-use crate::service;
 use crate::swap::monitor;
+use crate::{service, volume};
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
@@ -77,8 +77,8 @@ pub fn finish() -> Result<()> {
     Ok(())
 }
 
-/// Ends all job processes on this node without the daemon's help, and fetches its remote memory
-/// until `end`.
+/// Ends all job processes on this node without the daemon's help, unmounts the volumes in repair,
+/// and fetches its remote memory until `end`.
 fn clear_node(end: Instant) {
     let say = |line: String| report(&line);
     let device = Device::open().ok();
@@ -88,6 +88,7 @@ fn clear_node(end: Instant) {
     let (guests, ours) = left_here(|job| is_guest(own, homes.get(&job).copied()));
     lose(device.as_ref(), &guests, say);
     end_jobs(&ours, say);
+    volume::unmount_repairs(say);
     // Once the network is down, an access to a remote page could never complete.
     device.inspect(|device| recall_memory(device, end, say));
     returns::save_temporary_files(extend_timeout);

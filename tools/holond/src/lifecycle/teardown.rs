@@ -106,6 +106,8 @@ pub fn leave() -> Result<()> {
         Ok(())
     };
     ensure_idle()?;
+    let busy = volume::unmount_repairs(|line| log::info!("{line}")).join(", ");
+    ensure!(busy.is_empty(), "{busy} is in use; end its repair with `clusterctl volume unmount`");
     call("systemctl", &["stop", "holond.service", "holond-shutdown.service"])?;
     ensure_idle()?;
     for instance in cgroup::instances() {

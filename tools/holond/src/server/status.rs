@@ -73,6 +73,8 @@ pub(crate) fn status(api: &Arc<Api>) -> Status {
     let jobs = api.cluster.state().jobs.all().filter(|r| !r.state().is_over()).count();
     let Remarks { alarms: reported, mut notes } = reported(api, &nodes);
     notes.extend(crate::cluster::service::notes(&api.cluster));
+    let volumes = crate::volume::remarks(&api.cluster);
+    notes.extend(volumes.backups.values().cloned());
     Status {
         api_version: API_VERSION.into(),
         kind: "Status".into(),
@@ -83,7 +85,7 @@ pub(crate) fn status(api: &Arc<Api>) -> Status {
         jobs: count(jobs),
         processes: count(processes.items.len()),
         module: module_row(api),
-        alarms: alarms(api, &nodes, &encryption, &handshakes, reported),
+        alarms: alarms(api, &nodes, &encryption, &handshakes, reported, volumes),
         notes,
         differences: Survey::of(&api.cluster).sentences(),
         encryption,
@@ -106,6 +108,7 @@ fn alarms(
     encryption: &EncryptionRow,
     handshakes: &[(u32, Handshake)],
     reported: Vec<String>,
+    volumes: crate::volume::Remarks,
 ) -> Vec<String> {
     let mut alarms = Vec::new();
     if api.node.device.is_none() {
@@ -165,8 +168,9 @@ fn alarms(
     alarms.extend(crate::home_move::returns::warnings(&api.cluster));
     alarms.extend(crate::cluster::nodes::vitals::warnings(&api.cluster));
     alarms.extend(crate::cluster::service::warnings(&api.cluster));
-    alarms.extend(crate::cluster::failover::siting::warnings(&api.cluster));
-    alarms.extend(crate::volume::warnings(&api.cluster));
+    let backups = Vec::from_iter(volumes.backups.into_keys());
+    alarms.extend(crate::cluster::failover::siting::warnings(&api.cluster, &backups));
+    alarms.extend(volumes.alarms);
     alarms
 }
 
@@ -287,14 +291,28 @@ mod tests {
     fn a_removed_node_that_is_still_connected_is_an_alarm() {
         let api = crate::daemon::tests::daemon().api.clone();
         api.cluster.state().removed.insert(7);
-        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[], Vec::new());
+        let said = alarms(
+            &api,
+            &nodes(&api),
+            &EncryptionRow::default(),
+            &[],
+            Vec::new(),
+            Default::default(),
+        );
         assert!(said.iter().any(|alarm| alarm.contains("slot 7 was removed")), "{said:?}");
     }
 
     #[test]
     fn who_hears_nobody_blames_itself_alone() {
         let api = crate::daemon::tests::daemon().api.clone();
-        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[], Vec::new());
+        let said = alarms(
+            &api,
+            &nodes(&api),
+            &EncryptionRow::default(),
+            &[],
+            Vec::new(),
+            Default::default(),
+        );
         assert_eq!(said[0], "node1: no module");
         assert!(!said.iter().any(|alarm| alarm.contains("node2")), "{said:?}");
     }
@@ -307,7 +325,14 @@ mod tests {
         assert_eq!(other_configs(&api), []);
         theirs.insert("timescale".into(), "4".into());
         api.cluster.state().shared.insert(1, theirs);
-        let said = alarms(&api, &nodes(&api), &EncryptionRow::default(), &[], Vec::new());
+        let said = alarms(
+            &api,
+            &nodes(&api),
+            &EncryptionRow::default(),
+            &[],
+            Vec::new(),
+            Default::default(),
+        );
         let alarm = "node2 has a different nodes.toml: timescale is 4 there, 1 here";
         assert!(said.iter().any(|it| it == alarm), "{said:?}");
         assert_eq!(other_configs(&api)[0].differences, ["timescale is 4 there, 1 here"]);
@@ -316,7 +341,16 @@ mod tests {
     #[test]
     fn a_different_cpu_is_no_alarm_until_a_process_waits() {
         let api = crate::daemon::tests::daemon().api.clone();
-        let said = || alarms(&api, &nodes(&api), &EncryptionRow::default(), &[], Vec::new());
+        let said = || {
+            alarms(
+                &api,
+                &nodes(&api),
+                &EncryptionRow::default(),
+                &[],
+                Vec::new(),
+                Default::default(),
+            )
+        };
         let before = said();
         crate::cluster::nodes::machines::tests::describe(&api.cluster, &["avx", "avx aes"]);
         assert!(nodes(&api)[0].machine.as_ref().is_some_and(|it| it.differences.len() == 1));

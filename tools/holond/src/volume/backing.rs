@@ -25,6 +25,15 @@ const MAGICS: [u32; 2] = [0x8374_026b, 0x8374_026c];
 /// The offset of its flags, and `MDF_FULL_SYNC | MDF_AL_DISABLED`, which are set during a move.
 const FLAGS_AT: u64 = 56;
 const MOVING: u32 = 0x108;
+/// `MDF_PRIMARY_IND | MDF_CRASHED_PRIMARY`.
+const PRIMARY: u32 = 0x42;
+/// The offset of the current UUID, and its value until the copy is first written.
+const GENERATION_AT: u64 = 8;
+const JUST_CREATED: u64 = 4;
+/// The offset of `device_uuid`, which DRBD keeps but does not use. It gets these bytes, followed by
+/// the volume's ID.
+const LABEL_AT: u64 = 40;
+const LABEL: [u8; 4] = *b"holo";
 /// The activity log precedes it. `create-md` starts each block of that with these bytes: a magic
 /// number, transaction 0, the checksum and `AL_TR_INITIALIZED`. The rest is zero.
 const LOG_BLOCKS: u64 = 8;
@@ -49,6 +58,17 @@ fn record_name(id: u32) -> String {
 pub(super) fn forget_size(id: u32) {
     // It is missing if the copy has never run.
     let _ = fs::remove_file(Path::new(STATE_DIR).join(record_name(id)));
+}
+
+/// What DRBD's metadata says about a copy.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Metadata {
+    /// The ID from [`label`].
+    pub(super) volume: Option<u32>,
+    /// It is new, and gets every block when it connects.
+    pub(super) is_blank: bool,
+    /// It was not demoted before it stopped.
+    pub(super) was_primary: bool,
 }
 
 pub(super) struct Backing {
@@ -181,6 +201,33 @@ impl Backing {
         let has_moved = has_metadata(&file, device::size(&file)?);
         Ok(self.recorded_size().filter(|size| !has_moved && has_metadata(&file, *size)))
     }
+
+    pub(super) fn metadata(&self) -> Result<Option<Metadata>> {
+        let file = device::open_copy(&self.path)?;
+        let size = self.size_before_growth()?.map_or_else(|| device::size(&file), Ok)?;
+        let field = |at| metadata_field(&file, size, at);
+        let read = || {
+            let generation =
+                u64::from(field(GENERATION_AT)?) << 32 | u64::from(field(GENERATION_AT + 4)?);
+            let is_labelled = field(LABEL_AT)?.to_be_bytes() == LABEL;
+            Some(Metadata {
+                volume: field(LABEL_AT + 4).filter(|_| is_labelled),
+                is_blank: generation == JUST_CREATED,
+                was_primary: field(FLAGS_AT)? & PRIMARY != 0,
+            })
+        };
+        Ok(read().filter(|_| has_metadata(&file, size)))
+    }
+}
+
+/// Writes the ID of a volume into the metadata of a stopped copy, if it has any.
+pub(super) fn label(disk: &str, id: u32) -> Result<()> {
+    let file = device::open_copy(disk)?;
+    let size = device::size(&file)?;
+    if has_metadata(&file, size) {
+        overwrite(disk, last_block(size) + LABEL_AT, &[LABEL, id.to_be_bytes()].concat())?;
+    }
+    Ok(())
 }
 
 fn last_block(size: u64) -> u64 {

@@ -4,7 +4,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::{agreement, Cluster};
 use crate::host::turns::Turns;
 use crate::rpc::ACTION_TIME;
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{anyhow, bail, ensure, Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::{ApiError, Code, EventKind};
 use holon_cluster_state::volumes::{self, Action, Change, Storage, Volume};
@@ -24,6 +24,12 @@ pub(super) const RUN_DIR: &str = "/run/holon/volumes";
 pub(super) struct Named {
     pub(super) name: String,
     pub(super) volume: Volume,
+}
+
+/// The files in [`RUN_DIR`] with this extension.
+pub(super) fn files(extension: &str) -> Vec<PathBuf> {
+    let files = std::fs::read_dir(RUN_DIR).into_iter().flatten().flatten().map(|it| it.path());
+    files.filter(|it| it.extension().is_some_and(|it| it == extension)).collect()
 }
 
 /// Fails unless every node can apply the log entries for stamps, growth and repair.
@@ -73,10 +79,16 @@ impl Named {
     /// Marks the copy on `node` as stale.
     pub(super) fn exclude(&self, cluster: &Cluster, node: u32) -> Result<()> {
         self.propose(cluster, Action::Exclude { by: cluster.node.own(), node })?;
-        if self.volume.stale.is_none() {
+        self.note_exclusion(cluster, node);
+        Ok(())
+    }
+
+    /// Logs the event for a copy that has become stale, unless that was planned.
+    pub(super) fn note_exclusion(&self, cluster: &Cluster, node: u32) {
+        let is_planned = || super::is_in_backup(cluster, &self.name, node) == Some(true);
+        if self.volume.stale.is_none() && !is_planned() {
             self.note(cluster, EventKind::VolumeDegraded, node);
         }
-        Ok(())
     }
 
     /// Logs an event about the copy on `node`.
@@ -128,6 +140,18 @@ impl Named {
         let found = super::device::file_system(path)?;
         ensure!(self.volume.file_system.as_ref() == Some(&found), "{path} has another file system");
         Ok(found.kind)
+    }
+
+    /// The same for the volume's own device, once that is writable. This also drops the blocks that
+    /// were cached while another node could write.
+    pub(super) fn file_system(&self) -> Result<String> {
+        let (path, name) = (self.device(), &self.name);
+        self.identify(&path).map_err(|why| {
+            anyhow!(
+                "{why:#}; run fsck or restore a backup with `clusterctl volume mount {name} \
+                 --device`"
+            )
+        })
     }
 
     pub(super) fn key(&self) -> u64 {

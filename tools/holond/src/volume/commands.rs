@@ -57,7 +57,8 @@ pub(crate) fn serve(
             ("back up", name, backup::send(cluster, connection, name).map(done))
         }
         VolumeRequest::Mount { name, directory } => {
-            ("mount", name, repair::begin(cluster, name, directory.as_deref()).map(done))
+            let warn = |line| command.progress(line);
+            ("mount", name, repair::begin(cluster, name, directory.as_deref(), warn).map(done))
         }
         VolumeRequest::Unmount { name } => ("unmount", name, command.unmount(name).map(done)),
         VolumeRequest::FencePeer { name } => {
@@ -427,6 +428,9 @@ impl Command<'_> {
         let (node, epoch) = (named.volume.node, named.volume.epoch);
         ensure!(named.volume.is_in_repair, "`clusterctl volume mount` has not mounted it");
         match self.is_alive(node) {
+            true if node == self.cluster.node.own() => {
+                repair::end(self.cluster, name, |line| self.progress(line))?;
+            }
             true => self.call(node, &EndRepair { name: name.into() }, FORMAT_TIME)?,
             false => named.propose(self.cluster, Action::Close { epoch })?,
         }

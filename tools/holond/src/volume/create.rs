@@ -2,7 +2,7 @@
 
 use super::backing;
 use super::catalog::{self, Named};
-use super::drbd::{self, Resource, Status};
+use super::drbd::{self, Data, Resource, Status};
 use super::requests::InspectReplica;
 use super::reservation::Disk;
 use super::{device, keeper, owner};
@@ -65,8 +65,27 @@ pub(super) fn inspect_disk(cluster: &Cluster, path: &str, spec: &VolumeSpec) -> 
     Ok(stable)
 }
 
-pub(super) fn inspect_replica(request: &InspectReplica) -> Result<Option<(String, u64)>> {
-    let found = request.path.as_ref().map(|path| inspect(path, request.overwrite)).transpose()?;
+/// Whether a device is in use as this node's copy of a mirror, which its replacement stops.
+fn is_own_copy(cluster: &Cluster, name: &str, path: &str) -> bool {
+    let Ok(named) = catalog::find(cluster, name) else { return false };
+    let resource = Resource::of(&cluster.node.config, &named);
+    let resource = resource.filter(|it| it.is(|it| !it.is_primary && it.own != Data::Failed));
+    let real = |path: &str| std::fs::canonicalize(path).ok();
+    resource.is_some_and(|it| real(&it.backing().path).is_some_and(|it| Some(it) == real(path)))
+}
+
+pub(super) fn inspect_replica(
+    cluster: &Cluster,
+    request: &InspectReplica,
+) -> Result<Option<(String, u64)>> {
+    let check = |path: &String| {
+        if !is_own_copy(cluster, &request.name, path) {
+            return inspect(path, request.overwrite);
+        }
+        ensure!(request.overwrite, "{path} holds the present copy; {OVERWRITE}");
+        Ok((device::stable_path(path)?, device::size(&device::open(path)?)?))
+    };
+    let found = request.path.as_ref().map(check).transpose()?;
     if found.is_none() && !request.overwrite {
         let image = backing::path(&request.name, None);
         ensure!(!std::fs::exists(&image)?, "{image} holds data of an earlier volume; {OVERWRITE}");

@@ -1,13 +1,14 @@
 //! Configures this node's side of a mirror, and reads its state.
 
 use super::backing::{self, Backing};
-use super::catalog::{Named, RUN_DIR};
+use super::catalog::{self, Named};
+use super::content::Content;
 use super::device::{self, run};
 use super::netlink::{self, Link};
 use super::stamp;
 use crate::config::Config;
 use anyhow::{ensure, Context, Result};
-use holon_cluster_state::volumes::{FileSystem, Mirror, Replica, Storage};
+use holon_cluster_state::volumes::{Mirror, Replica, Storage};
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -15,6 +16,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const PROC: &str = "/proc/drbd";
+/// How long a shutdown waits for DRBD to let go of a disk.
+const DETACH_TIME: Duration = Duration::from_secs(2);
 
 /// What DRBD knows about the data of one copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,6 +220,10 @@ impl<'a> Resource<'a> {
         Backing::new(self.named, self.own.path.as_deref())
     }
 
+    pub(super) fn content(&self) -> Result<Content> {
+        Content::read(self.named, self.own.node, &self.backing())
+    }
+
     /// Destroys the copy's data, and writes new metadata.
     pub(super) fn initialize(&self) -> Result<()> {
         self.stop()?;
@@ -236,7 +243,8 @@ impl<'a> Resource<'a> {
 
     fn create_metadata(&self, disk: &str) -> Result<()> {
         let minor = self.mirror.number.to_string();
-        run("drbdmeta", &["--force", &minor, "v08", disk, "internal", "create-md"]).map(drop)
+        run("drbdmeta", &["--force", &minor, "v08", disk, "internal", "create-md"])?;
+        backing::label(disk, self.named.volume.id)
     }
 
     /// Attaches the disk unless that has happened, and starts to connect if it `may_connect`. It
@@ -283,20 +291,14 @@ impl<'a> Resource<'a> {
     }
 
     fn attach(&self, disk: &str) -> Result<()> {
-        self.check_content(disk, device::file_system(disk))?;
+        let content = self.content()?;
+        content.check(self.named, self.own.node, &self.backing().path)?;
+        if content.is_copy() && content.metadata.is_some_and(|it| it.volume.is_none()) {
+            backing::label(disk, self.named.volume.id)?;
+        }
         backing::complete_move(disk)?;
         self.named.write_file("res", &self.text(disk))?;
         ["new-resource", "new-minor", "attach"].into_iter().try_for_each(|it| self.admin(it))
-    }
-
-    /// The names of disks can change at a reboot. Only a copy that is being filled may be empty.
-    fn check_content(&self, disk: &str, found: Result<FileSystem>) -> Result<()> {
-        let volume = &self.named.volume;
-        let Some(expected) = &volume.file_system else { return Ok(()) };
-        if found.is_ok() || volume.is_current_on(self.own.node) {
-            ensure!(found? == *expected, "{disk} has another file system");
-        }
-        Ok(())
     }
 
     /// Whether the resource was started with the present peer and addresses.
@@ -305,7 +307,7 @@ impl<'a> Resource<'a> {
     }
 
     fn last_link(&self) -> Option<Link> {
-        serde_json::from_slice(&fs::read(self.named.file("link")).ok()?).ok()
+        link_of(&self.named.file("res"))
     }
 
     fn link(&self) -> Link {
@@ -359,8 +361,16 @@ fn detach_and_resume(
 
 /// The files of the resources that this node has started.
 pub(super) fn started() -> Vec<PathBuf> {
-    let files = fs::read_dir(RUN_DIR).into_iter().flatten().flatten().map(|it| it.path());
-    files.filter(|it| it.extension().is_some_and(|it| it == "res")).collect()
+    catalog::files("res")
+}
+
+fn link_of(file: &Path) -> Option<Link> {
+    serde_json::from_slice(&fs::read(file.with_extension("link")).ok()?).ok()
+}
+
+/// The device of the resource with this file. Its minor is the number of its port.
+pub(super) fn device_of(file: &Path) -> Option<String> {
+    link_of(file).map(|it| format!("/dev/drbd{}", it.own.port()))
 }
 
 /// Stops the resource with this file. That fails while it is mounted.
@@ -376,17 +386,22 @@ pub(super) fn stop(file: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Stops all mirrors while the network is up, so that their peers need not wait for a timeout.
-pub(crate) fn shut_down() {
-    for error in started().iter().filter_map(|file| stop(file).err()) {
-        log::warn!("{error:#}");
+/// Makes the resource with this file fail its I/O, which would otherwise wait for the daemon.
+pub(super) fn cut_off(file: &Path) -> Result<()> {
+    let link = link_of(file).with_context(|| format!("{} has no link", file.display()))?;
+    let (number, minor) = (link.own.port(), link.own.port().to_string());
+    let status = || Status::parse(&fs::read_to_string(PROC).ok()?, number);
+    if status().is_some_and(|it| !it.is_standalone) {
+        link.disconnect()?;
     }
+    let setup = |words: &[&str]| run("drbdsetup", &[words, &[minor.as_str()]].concat()).map(drop);
+    detach_and_resume(setup, status, DETACH_TIME)
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use holon_cluster_state::volumes::Volume;
+    use holon_cluster_state::volumes::{FileSystem, Volume};
     use std::cell::Cell;
 
     fn ext4(uuid: &str) -> FileSystem {
@@ -424,16 +439,6 @@ pub(super) mod tests {
     #[test]
     fn drbdadm_does_not_get_the_secret() {
         assert!(!with_mirror(0, None, |it| it.text("/dev/vdb")).contains("hush"));
-    }
-
-    #[test]
-    fn another_disk_is_not_attached_as_a_copy() {
-        for (stale, expected) in [(None, [true, false, false]), (Some(0), [true, false, true])] {
-            let found = [Some("own"), Some("other"), None].map(|it| it.map(ext4).context("empty"));
-            let accepted =
-                with_mirror(1, stale, |it| found.map(|found| it.check_content("", found).is_ok()));
-            assert_eq!(accepted, expected, "{stale:?}");
-        }
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub(super) fn finish(cluster: &Cluster, name: &str) -> Result<u64> {
         let is_mounted = is_taken && device::is_busy(&path);
         let kind = match volume.file_system.as_ref().filter(|_| is_mounted) {
             Some(file_system) => file_system.kind.clone(),
-            None => owner::open(cluster, named, false)?,
+            None => owner::open(cluster, named, false).and_then(|()| named.file_system())?,
         };
         if let Some(resource) = Resource::of(&cluster.node.config, named) {
             resource.resize()?;

@@ -8,7 +8,7 @@ use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
 use holon_api::volume::{VolumeReply, VolumeRequest};
 use holon_api::Code;
-use holon_cluster_state::volumes::Refusal;
+use holon_cluster_state::volumes::{Action, Refusal};
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -47,7 +47,9 @@ pub(super) fn may_continue(cluster: &Cluster, name: &str) -> Result<bool> {
     let is_waiting = || resource.is(|it| it.is_primary && it.is_suspended);
     let turn = if is_waiting() { turn.try_lock_for(time) } else { None };
     // Even if the copy is stale already, this defeats an `Include` that is on its way.
-    let exclude = |()| named.exclude(cluster, resource.peer);
+    let exclude = |()| {
+        named.propose(cluster, Action::Exclude { by: cluster.node.own(), node: resource.peer })
+    };
     match stamp::record_last_shared(cluster, &named).and_then(exclude) {
         Err(error) if error.is::<Refusal>() => {
             log::warn!("volume {name} stays suspended: {error}");
@@ -62,5 +64,7 @@ pub(super) fn may_continue(cluster: &Cluster, name: &str) -> Result<bool> {
             log::warn!("volume {name}: {error:#}");
         }
     }
+    // This may ask the other node, for which the writes must not wait.
+    named.note_exclusion(cluster, resource.peer);
     Ok(true)
 }

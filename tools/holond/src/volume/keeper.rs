@@ -2,7 +2,7 @@
 
 use super::catalog::{self, Named};
 use super::drbd::{self, Data, Resource, Status};
-use super::{device, owner, recovery, repair, stamp};
+use super::{cause, device, owner, recovery, repair, stamp, undated};
 use crate::cluster::{agreement, Cluster};
 use anyhow::{Context, Result};
 use holon_api::EventKind;
@@ -70,6 +70,7 @@ pub(super) fn stop_removed(cluster: &Cluster) -> Result<()> {
 
 fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
     let (own, volume) = (cluster.node.own(), &named.volume);
+    cause::review(cluster, named);
     let user = owner::user(named);
     // The thread that has the turn may itself be stuck in a suspended mirror.
     if let Some((run, _)) = user.filter(|(_, epoch)| volume.node != own && volume.epoch > *epoch) {
@@ -117,7 +118,10 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
     let needs_start = status.is_none_or(|it| match it.own {
         // Its metadata may still call a failed disk up to date, so the log must know better first.
         Data::Failed => volume.stale == Some(own) && !it.is_primary,
-        _ => it.is_standalone && cluster.is_up(resource.peer),
+        _ => {
+            cluster.is_up(resource.peer)
+                && (it.is_standalone || undated::has_strayed(cluster, named, &resource))
+        }
     });
     if needs_start && is_due {
         // Waiting for the log, as after a boot, does not count as an attempt.
@@ -154,12 +158,12 @@ fn restart(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<
         // Its disk may have failed or been replaced.
         resource.stop()?;
     }
-    match recovery::start(cluster, named, resource) {
-        Err(error) if error.is::<stamp::Restored>() => {
-            recovery::renew(cluster, named, resource).context(error).map(|()| true)
-        }
-        result => result,
-    }
+    let (error, why) = match recovery::start(cluster, named, resource) {
+        Err(error) if error.is::<stamp::Restored>() => (error, "was restored from an older state"),
+        Err(error) if error.is::<undated::Undated>() => (error, "cannot be verified"),
+        result => return result,
+    };
+    recovery::renew(cluster, named, resource, why).context(error).map(|()| true)
 }
 
 /// Whether the stale copy is current again. The owner's disk may have failed since then, and can be

@@ -2,7 +2,9 @@
 
 use super::backing;
 use super::catalog::{self, Named};
+use super::cause::{self, Cause};
 use super::drbd::{Data, Resource, Status};
+use super::owner;
 use super::requests::{GetMirrors, GetRestored};
 use crate::cluster::Cluster;
 use crate::rpc::QUERY_TIME;
@@ -21,39 +23,87 @@ pub(super) fn devices(cluster: &Cluster, named: &Named) -> Vec<String> {
     }
 }
 
+/// The answers of nodes, each of which is asked at most once.
+#[derive(Default)]
+struct Answers {
+    mirrors: BTreeMap<u32, BTreeMap<String, Status>>,
+    restored: BTreeMap<u32, Vec<String>>,
+    causes: BTreeMap<u32, BTreeMap<String, Cause>>,
+}
+
+impl Answers {
+    /// The state of a mirror that is not whole, and the reason.
+    fn trouble(&mut self, cluster: &Cluster, named: &Named) -> Option<(&'static str, String)> {
+        let (config, Named { name, volume }) = (&cluster.node.config, named);
+        volume.file_system.as_ref()?;
+        let (own, peer) = volume.storage.sides(volume.node)?;
+        let ask = || cluster.call(own.node, &GetMirrors, QUERY_TIME).unwrap_or_default();
+        let status = self.mirrors.entry(own.node).or_insert_with(ask).get(name).copied();
+        let (node, what) = problem(status, volume.stale, own.node, peer.node)?;
+        let mut backup = None;
+        for (copy, other) in [(own, peer), (peer, own)] {
+            let ask = || cluster.call(copy.node, &GetRestored, QUERY_TIME).unwrap_or_default();
+            let is_restored = self.restored.entry(copy.node).or_insert_with(ask).contains(name);
+            let ask = || cause::ask(cluster, copy.node).unwrap_or_default();
+            let cause = self.causes.entry(copy.node).or_insert_with(ask).get(name).copied();
+            let why = unusable(cluster, named, (copy, other), is_restored).or_else(|| {
+                let is_undated = cause == Some(Cause::Undated) && volume.stale.is_none();
+                is_undated.then(|| undated(cluster, named, (copy, other)))
+            });
+            if let Some(why) = why {
+                return Some(("degraded", why));
+            }
+            let is_alive = other.node == config.own || owner::is_alive(cluster, other.node);
+            let is_sound = is_alive && volume.is_current_on(other.node);
+            let what = cause.filter(|_| is_sound).and_then(|it| planned(it, status));
+            backup = backup.or(what.map(|what| (copy.node, what)));
+        }
+        if let Some((node, what)) = backup {
+            let node = config.name(node);
+            return Some(("backup", format!("the copy on {node} {what}, and cannot take over")));
+        }
+        let is_lost = status.is_none() && volume.stale == Some(peer.node);
+        let advice = is_lost.then(|| {
+            let command = named.accept_command(cluster, peer.node, true);
+            format!("; if it is lost, continue without its last writes with {command}")
+        });
+        let (node, advice) = (config.name(node), advice.unwrap_or_default());
+        Some(("degraded", format!("the copy on {node} {what}{advice}")))
+    }
+}
+
+/// What a backup does to a copy, unless the owner's `status` shows a failure as well.
+fn planned(cause: Cause, status: Option<Status>) -> Option<&'static str> {
+    status.filter(|it| it.own != Data::Failed && it.peer != Data::Failed)?;
+    match cause {
+        Cause::Backup => Some("is being read by `clusterctl volume backup`"),
+        Cause::AfterBackup => Some("is catching up after `clusterctl volume backup`"),
+        Cause::Undated => None,
+    }
+}
+
+fn undated(cluster: &Cluster, named: &Named, (copy, other): (&Replica, &Replica)) -> String {
+    let [node, other_name] = [copy, other].map(|it| cluster.node.config.name(it.node));
+    let [this, that] = [copy, other].map(|it| named.accept_command(cluster, it.node, false));
+    format!(
+        "the copy on {node} may be older or damaged, and the one on {other_name} is down or \
+         differs; start that node, or choose the good copy with {this} or {that}"
+    )
+}
+
 pub(super) fn rows(cluster: &Cluster) -> Vec<VolumeRow> {
-    let (config, mut replies) = (&cluster.node.config, BTreeMap::new());
-    let mut restored = BTreeMap::new();
+    let (config, mut answers) = (&cluster.node.config, Answers::default());
     let row = |named: Named| {
         let volume = &named.volume;
         let is_mirror = matches!(volume.storage, Storage::Mirror(_));
-        let sides = volume.storage.sides(volume.node).filter(|_| volume.file_system.is_some());
-        let problem = sides.and_then(|(own, peer)| {
-            let ask = || cluster.call(own.node, &GetMirrors, QUERY_TIME).unwrap_or_default();
-            let status = replies.entry(own.node).or_insert_with(ask).get(&named.name).copied();
-            let (node, what) = problem(status, volume.stale, own.node, peer.node)?;
-            let mut is_restored = |slot| {
-                let ask = || cluster.call(slot, &GetRestored, QUERY_TIME).unwrap_or_default();
-                restored.entry(slot).or_insert_with(ask).contains(&named.name)
-            };
-            let unusable = [(own, peer), (peer, own)].into_iter().find_map(|(copy, other)| {
-                let is_restored = is_restored(copy.node);
-                unusable(cluster, &named, (copy, other), is_restored)
-            });
-            let is_lost = status.is_none() && volume.stale == Some(peer.node);
-            let advice = is_lost.then(|| {
-                let command = named.accept_command(cluster, peer.node, true);
-                format!("; if it is lost, continue without its last writes with {command}")
-            });
-            let (node, advice) = (config.name(node), advice.unwrap_or_default());
-            Some(unusable.unwrap_or_else(|| format!("the copy on {node} {what}{advice}")))
-        });
-        let problem = volume.is_in_repair.then(|| named.in_repair(cluster)).or(problem);
-        let state = match (&volume.file_system, &problem) {
-            (None, _) => "creating",
-            _ if volume.is_in_repair => "repair",
-            (_, Some(_)) => "degraded",
-            _ => "ok",
+        let (trouble, problem) = answers.trouble(cluster, &named).unzip();
+        let (state, problem) = match (&volume.file_system, problem) {
+            (None, _) => ("creating", None),
+            (_, problem) if volume.is_in_repair => {
+                let more = problem.map(|it| format!("; also, {it}")).unwrap_or_default();
+                ("repair", Some(named.in_repair(cluster) + &more))
+            }
+            (_, problem) => (trouble.unwrap_or("ok"), problem),
         };
         VolumeRow {
             name: named.name.clone(),
@@ -145,11 +195,54 @@ pub(crate) fn current_copies(cluster: &Cluster) -> Vec<(String, u32)> {
     catalog::all(cluster).into_iter().filter_map(count).collect()
 }
 
-/// A line for each volume in repair, and each mirror that would not survive the loss of a node.
-pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
-    let line = |row: VolumeRow| {
-        let state = if row.state == "repair" { "in repair" } else { &row.state };
-        Some(format!("volume {} is {state}: {}", row.name, row.problem?))
-    };
-    rows(cluster).into_iter().filter_map(line).collect()
+/// What `clusterctl status` says about volumes.
+#[derive(Default)]
+pub(crate) struct Remarks {
+    /// A line for each volume in repair, and each mirror that has lost a copy.
+    pub(crate) alarms: Vec<String>,
+    /// The same for the mirrors that are being backed up, by name.
+    pub(crate) backups: BTreeMap<String, String>,
+}
+
+pub(crate) fn remarks(cluster: &Cluster) -> Remarks {
+    let mut remarks = Remarks::default();
+    for VolumeRow { name, state, problem, .. } in rows(cluster) {
+        let Some(problem) = problem else { continue };
+        let line = |state| format!("volume {name} is {state}: {problem}");
+        match state.as_str() {
+            "backup" => drop(remarks.backups.insert(name.clone(), line("being backed up"))),
+            "repair" => remarks.alarms.push(line("in repair")),
+            state => remarks.alarms.push(line(state)),
+        }
+    }
+    remarks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::volume::drbd::tests::{mirror, status_of};
+
+    /// What node1 says about its mirror, if node2 gives this cause for its stale copy.
+    fn trouble(disk: &str, cause: Option<Cause>) -> (&'static str, String) {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let status = status_of(&format!("cs:StandAlone ro:Primary/Unknown ds:{disk}/Outdated"), 8);
+        let causes = BTreeMap::from_iter(cause.map(|it| ("data".into(), it)));
+        let mut answers = Answers {
+            mirrors: [(0, [("data".into(), status)].into())].into(),
+            restored: [(0, vec![]), (1, vec![])].into(),
+            causes: [(0, BTreeMap::new()), (1, causes)].into(),
+        };
+        answers.trouble(&cluster, &mirror(0, Some(1))).expect("it is not whole")
+    }
+
+    #[test]
+    fn a_backup_is_named_but_hides_no_failure() {
+        for cause in [Cause::Backup, Cause::AfterBackup] {
+            let (state, line) = trouble("UpToDate", Some(cause));
+            assert!(state == "backup" && line.contains("node2") && line.contains("volume backup"));
+            assert_eq!(trouble("Diskless", Some(cause)).0, "degraded");
+        }
+        assert_eq!(trouble("UpToDate", None).0, "degraded");
+    }
 }

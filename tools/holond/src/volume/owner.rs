@@ -14,7 +14,7 @@ use crate::cluster::{agreement, Cluster};
 use crate::host::cgroup::{self, Instance};
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
 use anyhow::{bail, ensure, Context, Result};
-use holon_cluster_state::volumes::{is_granted, Action, Refusal};
+use holon_cluster_state::volumes::{id_of, is_granted, Action, Refusal};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -105,7 +105,8 @@ fn attach_one(
     let action = Action::Take { epoch, node, job: record.job, run: instance.restarts };
     take(cluster, &mut named, instance, action)?;
     let taken = start.elapsed();
-    let kind = make_writable(cluster, &named)?;
+    make_writable(cluster, &named)?;
+    let kind = named.file_system()?;
     let writable = start.elapsed();
     let mount = mount::detached(&named.device(), &kind, false)?;
     mount::adopt_if_empty(&mount, &record.account)?;
@@ -122,9 +123,9 @@ fn attach_one(
     Ok(())
 }
 
-/// Takes a volume that no service is using, and returns the type of its file system. The caller has
-/// its turn. Unless it `is_repair`, the keeper releases the volume after that turn.
-pub(super) fn open(cluster: &Cluster, named: &mut Named, is_repair: bool) -> Result<String> {
+/// Takes a volume that no service is using, whatever is on it. The caller has its turn. Unless it
+/// `is_repair`, the keeper releases the volume after that turn.
+pub(super) fn open(cluster: &Cluster, named: &mut Named, is_repair: bool) -> Result<()> {
     catalog::require_upgrade(cluster)?;
     if let Some(job) = named.active_user(cluster) {
         bail!("job {job} uses it; stop that with `clusterctl service stop`");
@@ -153,15 +154,18 @@ fn take(cluster: &Cluster, named: &mut Named, instance: Instance, action: Action
     named.write_file("user", &format!("{instance} {}", named.volume.epoch))
 }
 
-/// Promotes the copy or preempts the reservation, and returns the type of the file system.
-fn make_writable(cluster: &Cluster, named: &Named) -> Result<String> {
-    let path = named.device();
-    match Resource::of(&cluster.node.config, named) {
-        Some(resource) => promote(cluster, named, &resource)?,
-        None => named.identify(&path).and_then(|_| Disk::open(&path)?.take(named.key()))?,
+/// Promotes the copy or preempts the reservation.
+fn make_writable(cluster: &Cluster, named: &Named) -> Result<()> {
+    if let Some(resource) = Resource::of(&cluster.node.config, named) {
+        return promote(cluster, named, &resource);
     }
-    // This also drops the blocks that were cached while another node could write.
-    named.identify(&path)
+    let (path, id) = (named.device(), named.volume.id);
+    let disk = Disk::open(&path)?;
+    // The last owner's key identifies a disk whose file system is damaged.
+    if !disk.keys().is_ok_and(|keys| keys.iter().any(|it| id_of(*it) == id)) {
+        named.identify(&path)?;
+    }
+    disk.take(named.key())
 }
 
 /// Whether a node is worth waiting for. Its kernel, and thus DRBD, can outlive its daemon or disk.
@@ -260,8 +264,10 @@ pub(super) fn demote(cluster: &Cluster, named: &Named) -> Result<()> {
             resource.stop()?;
         }
     }
-    // It is missing if the volume has been released before.
-    let _ = fs::remove_file(named.file("user"));
+    for extension in ["user", "lent"] {
+        // It is missing if the volume has been released before.
+        let _ = fs::remove_file(named.file(extension));
+    }
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use super::catalog::{self, Named};
 use super::commands::new_secret;
 use super::drbd::{Data, Resource, Status};
 use super::requests::{GetMirrors, VerifyReplica};
-use super::{owner, repair, stamp};
+use super::{owner, repair, stamp, undated};
 use crate::cluster::failover::lease::{self, Reach};
 use crate::cluster::Cluster;
 use crate::rpc::{ACTION_TIME, QUERY_TIME};
@@ -29,13 +29,16 @@ fn ask(cluster: &Cluster, named: &Named, peer: u32) -> Result<Option<Status>> {
 /// The answer to [`VerifyReplica`].
 pub(super) fn vouch(cluster: &Cluster, name: &str) -> Result<Option<Status>> {
     let named = catalog::latest(cluster, name)?;
-    let status = Resource::of(&cluster.node.config, &named).and_then(|it| it.status());
+    let Some(resource) = Resource::of(&cluster.node.config, &named) else { return Ok(None) };
+    let status = resource.status();
     if status.is_none_or(|it| it.is_primary || it.own == Data::Failed) {
         return Ok(status);
     }
     match stamp::verify(cluster, &named) {
         Err(error) if error.is::<stamp::Restored>() => Ok(None),
-        result => result.map(|()| status),
+        result => {
+            result.map(|()| status.filter(|_| !undated::has_strayed(cluster, &named, &resource)))
+        }
     }
 }
 
@@ -45,20 +48,34 @@ pub(super) fn start(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -
     if !resource.is(|it| it.is_primary || it.own == Data::Failed) {
         stamp::verify(cluster, named)?;
     }
+    if resource.status().is_none() {
+        undated::verify(cluster, named, resource)?;
+    }
     let may_connect = !distrusts(named, resource.peer)
         || ask(cluster, named, resource.peer).is_ok_and(|it| it.is_some_and(|it| !it.is_primary));
     resource.start(may_connect).map(|()| may_connect)
 }
 
-/// Replaces this node's restored copy with an empty one, if the other node has the data.
-pub(super) fn renew(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<()> {
+/// Replaces this node's copy with an empty one, if the other node has the data.
+pub(super) fn renew(
+    cluster: &Cluster,
+    named: &Named,
+    resource: &Resource<'_>,
+    why: &str,
+) -> Result<()> {
     let own = cluster.node.own();
     resource.stop()?;
     ensure!(named.volume.stamps.get(&own) != Some(&Stamp::GIVEN_UP), "it has been given up");
     named.volume.survivor_of(own)?;
     ensure!(ask(cluster, named, resource.peer)?.is_some_and(Status::has_data), Refusal::LastCopy);
-    log::warn!("volume {}: this copy was restored from an older state; refilling it", named.name);
-    give_up(cluster, named, own)?;
+    log::warn!("volume {}: this copy {why}; refilling it", named.name);
+    if named.volume.is_in_repair {
+        // `Replace` would end the repair, or be refused. To mark one's own copy needs no ownership.
+        named.propose(cluster, Action::Exclude { by: named.volume.node, node: own })?;
+        named.note_exclusion(cluster, own);
+    } else {
+        give_up(cluster, named, own)?;
+    }
     // The resource must have the new secret.
     let named = catalog::find(cluster, &named.name)?;
     let resource = Resource::of(&cluster.node.config, &named).context(Refusal::NoCopy)?;

@@ -10,8 +10,13 @@ use rustix::mount::{move_mount, MoveMountFlags};
 use std::path::Path;
 
 /// Makes a volume writable on this node, and mounts it if there is a `directory`. Returns a note,
-/// or else the path of the device.
-pub(super) fn begin(cluster: &Cluster, name: &str, directory: Option<&str>) -> Result<String> {
+/// or else the path of the device, whose content may be the reason for the repair.
+pub(super) fn begin(
+    cluster: &Cluster,
+    name: &str,
+    directory: Option<&str>,
+    warn: impl FnOnce(String),
+) -> Result<String> {
     if let Some(path) = directory.map(Path::new) {
         ensure!(path.is_absolute() && path.is_dir(), "{} is not a directory", path.display());
     }
@@ -25,10 +30,18 @@ pub(super) fn begin(cluster: &Cluster, name: &str, directory: Option<&str>) -> R
         }
         let (path, epoch) = (named.device(), named.volume.epoch);
         ensure!(!named.volume.is_in_repair || !device::is_busy(&path), named.in_repair(cluster));
-        let kind = owner::open(cluster, named, true);
+        let opened = owner::open(cluster, named, true);
         has_opened = named.volume.epoch != epoch && !named.volume.is_in_repair;
-        let kind = kind?;
-        let Some(directory) = directory else { return Ok(path) };
+        opened?;
+        // A shutdown finds the device by this.
+        named.write_file("lent", &path)?;
+        let Some(directory) = directory else {
+            if let Err(why) = named.identify(&path) {
+                warn(format!("warning: {why:#}; services need the volume's own file system"));
+            }
+            return Ok(path);
+        };
+        let kind = named.file_system()?;
         let mount = mount::detached(&path, &kind, false).context("try --device, and fsck")?;
         let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_SYMLINKS;
         move_mount(&mount, "", rustix::fs::CWD, directory, flags)?;
@@ -38,20 +51,20 @@ pub(super) fn begin(cluster: &Cluster, name: &str, directory: Option<&str>) -> R
     });
     if result.is_err() && has_opened {
         // If this fails too, `volume list` shows the repair.
-        let _ = end(cluster, name);
+        let _ = end(cluster, name, drop);
     }
     result
 }
 
 /// A repair waives the stamps of all copies that are not stale. One that is away needs its stamp,
-/// because it may return from a snapshot.
+/// or it is refilled when it returns.
 fn would_excuse_absent_copy(named: &Named, status: Option<Status>) -> bool {
     let volume = &named.volume;
     volume.stale.is_none() && !volume.is_in_repair && !status.is_some_and(Status::is_in_sync)
 }
 
 /// Undoes [`begin`].
-pub(super) fn end(cluster: &Cluster, name: &str) -> Result<()> {
+pub(super) fn end(cluster: &Cluster, name: &str, warn: impl FnOnce(String)) -> Result<()> {
     Named::during_turn(cluster, name, |named| {
         let (volume, path) = (&named.volume, named.device());
         ensure!(volume.is_in_repair && volume.node == cluster.node.own(), "it is not mounted here");
@@ -67,6 +80,7 @@ pub(super) fn end(cluster: &Cluster, name: &str) -> Result<()> {
             let promoted = owner::promote(cluster, named, &resource);
             if let Err(error) = promoted.and_then(|()| stamp_once(cluster, named)) {
                 log::warn!("volume {name} has no stamp until a service mounts it: {error:#}");
+                warn(format!("warning: the repair may be incomplete: {error:#}"));
             }
         }
         owner::await_unmount(cluster, named)?;
@@ -78,7 +92,7 @@ pub(super) fn end(cluster: &Cluster, name: &str) -> Result<()> {
 pub(super) fn stamp_once(cluster: &Cluster, named: &Named) -> Result<()> {
     let (resource, path) = (Resource::of(&cluster.node.config, named), named.device());
     if resource.is_some_and(|it| it.is(|it| it.is_primary && !it.is_suspended)) {
-        stamp::renew(cluster, named, mount::detached(&path, &named.identify(&path)?, false)?)?;
+        stamp::renew(cluster, named, mount::detached(&path, &named.file_system()?, false)?)?;
     }
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! The requests about volumes between daemons.
 
+use super::cause::{self, Cause};
 use super::drbd::{Resource, Status};
+use super::undated::{self, Description};
 use super::{catalog, create, device, grow, owner, recovery, repair, stamp};
 use crate::cluster::Cluster;
 use crate::rpc::request;
@@ -94,6 +96,18 @@ pub(super) struct VerifyReplica {
 }
 request!(VerifyReplica => Option<Status>);
 
+/// Asks what the receiver's copy is like, even if it is stopped.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct DescribeReplica {
+    pub(super) name: String,
+}
+request!(DescribeReplica => Description);
+
+/// Asks why the receiver keeps copies disconnected, by name.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct GetCauses;
+request!(GetCauses => BTreeMap<String, Cause>);
+
 /// Makes the receiver's copy the only current one. Returns whether it lacks writes.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct AcceptReplica {
@@ -139,7 +153,7 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
     let handlers = &cluster.handlers;
     handlers.add(cluster, |it, ReleaseVolume { name }, _| reply(it, owner::release(it, &[name])));
     handlers.add(cluster, |it, request: InspectReplica, _| {
-        reply(it, create::inspect_replica(&request))
+        reply(it, create::inspect_replica(it, &request))
     });
     handlers
         .add(cluster, |it, ScanDevice { path, offset }, _| reply(it, create::scan(&path, offset)));
@@ -170,6 +184,9 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
         Ok(catalog::all(it).into_iter().filter(stamp::is_restored).map(|it| it.name).collect())
     });
     handlers.add(cluster, |it, VerifyReplica { name }, _| reply(it, recovery::vouch(it, &name)));
+    handlers
+        .add(cluster, |it, DescribeReplica { name }, _| reply(it, undated::describe(it, &name)));
+    handlers.add(cluster, |it, GetCauses, _| Ok(cause::all(it)));
     handlers.add(cluster, |it, AcceptReplica { name, may_be_older }, _| {
         reply(it, recovery::accept(it, &name, may_be_older))
     });
@@ -178,5 +195,5 @@ pub(crate) fn register(cluster: &Arc<Cluster>) {
     });
     handlers.add(cluster, |it, ExtendReplica { name }, _| reply(it, grow::extend(it, &name)));
     handlers.add(cluster, |it, GrowFileSystem { name }, _| reply(it, grow::finish(it, &name)));
-    handlers.add(cluster, |it, EndRepair { name }, _| reply(it, repair::end(it, &name)));
+    handlers.add(cluster, |it, EndRepair { name }, _| reply(it, repair::end(it, &name, drop)));
 }

@@ -11,7 +11,7 @@ use super::spare::{self, Room, BLOCK, MAGIC};
 use crate::cluster::Cluster;
 use crate::host::sys;
 use anyhow::{bail, Context, Result};
-use holon_cluster_state::volumes::{Action, Stamp};
+use holon_cluster_state::volumes::{Action, Stamp, Volume};
 use rustix::fs::{AtFlags, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 use std::fs::{self, File, Permissions};
@@ -191,6 +191,17 @@ fn lacks(file: &File, id: u32, known: Stamp) -> io::Result<bool> {
     Ok(known.offset != 0 && read(file, id, known.offset)? < Some(known))
 }
 
+/// Whether an image has any stamp of the volume where the log expects that of the copy on `node`.
+pub(super) fn is_in(file: &File, volume: &Volume, node: u32) -> bool {
+    let known = volume.stamps.get(&node).filter(|it| it.offset != 0);
+    known.is_some_and(|it| read(file, volume.id, it.offset).is_ok_and(|it| it.is_some()))
+}
+
+/// Whether the log has given up knowing the stamp of the copy on `node`.
+pub(super) fn is_waived(volume: &Volume, node: u32) -> bool {
+    volume.stamps.get(&node).is_some_and(|it| it.offset == 0 && *it != Stamp::GIVEN_UP)
+}
+
 /// Whether this node's copy is older than `named` knows it to be.
 pub(super) fn is_older(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<bool> {
     let (volume, path) = (&named.volume, resource.backing().path);
@@ -198,9 +209,9 @@ pub(super) fn is_older(cluster: &Cluster, named: &Named, resource: &Resource<'_>
     if *known == Stamp::GIVEN_UP {
         return Ok(true);
     }
-    let file = device::open_copy(&path)?;
+    let (file, content) = (device::open_copy(&path)?, resource.content()?);
     // Anything else is either being filled, or another disk, which must not be overwritten.
-    let is_copy = device::file_system_in(&file, &path).ok() == volume.file_system;
+    let is_copy = content.has_file_system() || content.is_used_copy();
     Ok(is_copy && lacks(&file, volume.id, *known).with_context(|| format!("cannot read {path}"))?)
 }
 

@@ -331,7 +331,8 @@ pub(crate) fn unplaced(cluster: &Arc<Cluster>) -> BTreeMap<u32, Problem> {
 }
 
 /// A line for each service that is in the wrong place, or would have none after its home's loss.
-pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
+/// That is expected while one of its volumes is among the `backups`.
+pub(crate) fn warnings(cluster: &Arc<Cluster>, backups: &[String]) -> Vec<String> {
     let up = cluster.all_up();
     let mut all = applicants(cluster, |it| should_run(it) && !is_homeless(it, &up));
     let nodes = survey(cluster, &mut all);
@@ -347,6 +348,7 @@ pub(crate) fn warnings(cluster: &Arc<Cluster>) -> Vec<String> {
         for (it, choices) in services.iter().zip(plan(cluster, &nodes, &services)) {
             let Amount { cpu, memory } = it.service.need;
             let why = match it.homes(cluster, &choices) {
+                Err(_) if it.offer.volumes.iter().any(|it| backups.contains(it)) => continue,
                 Err(why) => why,
                 Ok(_) if !cluster.is_majority(&others) => {
                     "the other nodes would have no quorum; start or add a node or a witness".into()
@@ -420,7 +422,7 @@ mod tests {
         let fenced = |job| record(job, 0).in_state(JobState::Fenced);
         let lost = [4, 5].map(|job| add(&cluster, fenced(job), None));
         assert_eq!(lost.map(|it| for_takeover(&cluster, &it)), [Ok(vec![1, 2]), Ok(vec![2, 1])]);
-        assert!(warnings(&cluster).is_empty() && unplaced(&cluster).is_empty());
+        assert!(warnings(&cluster, &[]).is_empty() && unplaced(&cluster).is_empty());
         cluster.state().up.clear();
         assert_eq!(unplaced(&cluster)[&4].why, "node2, node3: down; node1: no module");
     }
@@ -449,12 +451,12 @@ mod tests {
     fn the_warning_follows_the_measured_use() {
         let cluster = cluster();
         add(&cluster, record(4, 1), None);
-        assert!(warnings(&cluster).is_empty());
+        assert!(warnings(&cluster, &[]).is_empty());
         add(&cluster, record(5, 2), None);
-        let lines = warnings(&cluster);
+        let lines = warnings(&cluster, &[]);
         assert!(lines[1].starts_with("job 5 has no place if node3 fails: it needs 0.60 CPUs"));
         add(&cluster, record(5, 2).forged(|life| life.revision = 1), Some(10));
-        assert!(warnings(&cluster).is_empty());
+        assert!(warnings(&cluster, &[]).is_empty());
     }
 
     #[test]
@@ -492,6 +494,6 @@ mod tests {
         add(&cluster, record(4, 0), None);
         cluster.state().peer_down(2, false);
         assert_eq!(for_drain(&cluster)[&4], Ok(vec![1]));
-        assert!(warnings(&cluster)[0].contains("would have no quorum"));
+        assert!(warnings(&cluster, &[])[0].contains("would have no quorum"));
     }
 }

@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 /// The most subjects in one entry of the log.
 const BATCH_MAX: usize = 32;
+/// The reported state of a mirror whose stale copy a backup explains.
+const BACKUP: &str = "backup";
 
 /// What a service's record says about it.
 enum Condition {
@@ -149,18 +151,37 @@ fn of_trouble(is_bad: bool, event: &EventRow, message: &str, subject: (&str, &st
     Finding { state: is_bad.then(String::new), notices, events: Vec::new() }
 }
 
-fn of_mirrors(cluster: &Cluster) -> Vec<(String, Finding)> {
+/// A mirror with a stale copy on `node`, which was last reported as `old`. `is_backup` asks that
+/// node, which may fail.
+fn of_mirror(
+    name: &str,
+    node: Option<String>,
+    old: Option<&String>,
+    is_backup: impl FnOnce() -> Option<bool>,
+) -> Finding {
+    let was_planned = old.map(|it| it == BACKUP);
+    let (kind, what, state) = match node {
+        None => (EventKind::VolumeSynced, "has two current copies again".into(), None),
+        Some(node) if was_planned != Some(false) && is_backup().or(was_planned) == Some(true) => {
+            (EventKind::VolumeBackup, format!("is being backed up on {node}"), Some(BACKUP))
+        }
+        Some(node) => (EventKind::VolumeDegraded, format!("has a stale copy on {node}"), Some("")),
+    };
+    let message = format!("volume {name} {what}");
+    let notices = vec![hook::notice(&event(kind), 0, &message, Some(("VOLUME", name)))];
+    Finding { state: state.map(Into::into), notices, events: Vec::new() }
+}
+
+fn of_mirrors(cluster: &Cluster, old: &BTreeMap<String, String>) -> Vec<(String, Finding)> {
     let volumes: Vec<_> = agreement::read(cluster, |agreed| {
         agreed.volumes.all().map(|(name, it)| (name.clone(), it.stale)).collect()
     });
     let find = |(name, stale): (String, Option<u32>)| {
-        let (kind, what) = match stale.map(|slot| cluster.node.config.name(slot)) {
-            Some(node) => (EventKind::VolumeDegraded, format!("has a stale copy on {node}")),
-            None => (EventKind::VolumeSynced, "has two current copies again".into()),
-        };
-        let message = format!("volume {name} {what}");
-        let finding = of_trouble(stale.is_some(), &event(kind), &message, ("VOLUME", &name));
-        (format!("volume {name}"), finding)
+        let (subject, node) =
+            (format!("volume {name}"), stale.map(|it| cluster.node.config.name(it)));
+        let is_backup = || crate::volume::is_in_backup(cluster, &name, stale?);
+        let finding = of_mirror(&name, node, old.get(&subject), is_backup);
+        (subject, finding)
     };
     volumes.into_iter().map(find).collect()
 }
@@ -223,7 +244,7 @@ impl Observer {
         let mut all = BTreeMap::from_iter(old.keys().map(|it| (it.clone(), Finding::default())));
         all.extend(self.of_services(cluster, old));
         if is_heard {
-            all.extend(of_mirrors(cluster).into_iter().chain(of_nodes(cluster, old)));
+            all.extend(of_mirrors(cluster, old).into_iter().chain(of_nodes(cluster, old)));
         }
         all.retain(|subject, it| it.state.as_ref() != old.get(subject));
         // The services of other users must not hold up what concerns root.
@@ -320,6 +341,26 @@ mod tests {
             scene.after(|it| it.change_service(|it| it.failures = 0)).0,
             ["service-healthy"]
         );
+    }
+
+    #[test]
+    fn a_backup_is_no_failure_until_its_copy_stays_away() {
+        let mut old = None;
+        for (is_stale, is_backup, expected) in [
+            (true, Some(true), Some("volume-backup")),
+            (true, None, None),
+            (false, Some(true), Some("volume-synced")),
+            (true, Some(true), Some("volume-backup")),
+            (true, Some(false), Some("volume-degraded")),
+            (false, None, Some("volume-synced")),
+            (true, None, Some("volume-degraded")),
+        ] {
+            let node = is_stale.then(|| "node2".into());
+            let Finding { state, notices, .. } = of_mirror("db", node, old.as_ref(), || is_backup);
+            let heard = (state != old).then(|| notices[0].variables["HOLON_EVENT"].as_str());
+            assert_eq!(heard, expected, "{old:?} {is_stale} {is_backup:?}");
+            old = state;
+        }
     }
 
     #[test]

@@ -247,10 +247,10 @@ mod tests {
         add(&cluster, 2, 2, 0, "web +db");
         let line = "service web (job 2) on node3 must be with service db (job 1), which runs on \
                     node2; run `clusterctl job move 2 --to node2`, or restart that service";
-        assert_eq!(warnings(&cluster), [line]);
+        assert_eq!(warnings(&cluster, &[]), [line]);
         assert_eq!(for_bonds(&cluster, &[1].into()), None);
         assert_eq!(for_bonds(&cluster, &[2].into()), Some((2, 1)));
         cluster.state().jobs.change(2, |it| it.home = 1);
-        assert_eq!((warnings(&cluster), for_bonds(&cluster, &[2].into())), (vec![], None));
+        assert_eq!((warnings(&cluster, &[]), for_bonds(&cluster, &[2].into())), (vec![], None));
     }
 }
