@@ -20,8 +20,11 @@ use crate::support::scripts::play;
 use crate::support::upgrades::build_other_release;
 
 /// Scenarios for a cluster that uses WireGuard.
-pub(crate) const ENCRYPTED: &[Scenario] =
-    &[long("wireguard", wireguard::run), long("impostor-sealed", impostor::encrypted)];
+pub(crate) const ENCRYPTED: &[Scenario] = &[
+    long("wireguard", wireguard::run),
+    long("impostor-sealed", impostor::encrypted),
+    long("volume-reboot", volume::repair::reboot),
+];
 
 /// Scenarios for a cluster whose first node has eight CPUs in two NUMA nodes.
 pub(crate) const WIDE: &[Scenario] =
@@ -168,6 +171,7 @@ const ORDER: &[&[Scenario]] = &[
         long("volume-mirror", volume::mirror),
         long("volume-io-error", volume::disk_error),
         long("volume-care", volume::care),
+        long("volume-repair", volume::repair::run),
         long("service-handover", failover::handover).packaged(),
         long("service-postgresql", failover::postgresql).packaged(),
         quick("join-grow", join::grow),

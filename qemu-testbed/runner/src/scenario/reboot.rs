@@ -87,7 +87,7 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Reboots node2, and returns what its console has shown. The boot is still under way afterwards.
-fn go_down(cluster: &mut Cluster) -> Result<String> {
+pub(super) fn go_down(cluster: &mut Cluster) -> Result<String> {
     let before = console(cluster)?.len();
     let said = |cluster: &mut Cluster| -> Result<String> {
         Ok(String::from_utf8_lossy(&console(cluster)?[before..]).into_owned())

@@ -1,5 +1,7 @@
 //! A service keeps every synced write when its volume passes to another node.
 
+pub(super) mod repair;
+
 use anyhow::{ensure, Result};
 
 use crate::place;
@@ -46,7 +48,13 @@ pub(crate) fn disk(cluster: &mut Cluster) -> Result<()> {
     refused(cluster, 1, &write, "Invalid exchange")?;
     cluster.sees_up(1, 3)?;
     finish(cluster, job)?;
-    cluster.sh(2, &format!("{create} --keep && clusterctl volume remove data"))?;
+    cluster.sh(2, &format!("{create} --keep && head -c 4096 {disk} >/run/superblock"))?;
+    for source in ["/dev/zero", "/run/superblock"] {
+        let open = "device=$(clusterctl volume mount data --device)";
+        let write = format!("dd if={source} of=$device bs=4K count=1 conv=fsync");
+        cluster.sh(2, &format!("{open} && {write} && clusterctl volume unmount data"))?;
+    }
+    cluster.sh(2, "clusterctl volume remove data")?;
     verify(cluster, job, 2, &disk)?;
     for node in [1, 2] {
         cluster.sh(node, &format!("sh {ISCSI} logout"))?;
@@ -168,6 +176,7 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
     let ledger = cluster.sh(2, &format!("debugfs -R 'cat ledger' {BACKUP}"))?;
     ensure!(ledger.starts_with(&lines), "the backup has {ledger:?} instead of {lines:?}");
     is_whole(cluster)?;
+    stuck_backup(cluster)?;
     restart_standby(cluster, &since)?;
 
     let mount = "clusterctl volume mount data /mnt";
@@ -212,6 +221,41 @@ pub(crate) fn care(cluster: &mut Cluster) -> Result<()> {
         has_lines(cluster, node, IMAGE, &lines)?;
         cluster.sh(node, &format!("rm -f {IMAGE} {OLD} {BACKUP}")).map(drop)
     })
+}
+
+/// A backup is named and is no failure. When its client stops reading, it is ended.
+fn stuck_backup(cluster: &Cluster) -> Result<()> {
+    const FILE: &str = "/var/tmp/data.stuck";
+    const HOOK: &str = "/etc/holon/notify";
+    let script = "printf '#!/bin/sh\\necho $HOLON_EVENT >>/run/heard\\n'";
+    cluster.sh(3, &format!(":>/run/heard && {script} | install -m 755 /dev/stdin {HOOK}"))?;
+    let failures = || {
+        let count = |node| cluster.sh(node, "clusterctl events | grep -c volume-degraded; :");
+        anyhow::Ok([count(1)?, count(2)?])
+    };
+    let before = failures()?;
+    // The daemon waits until the client has sent its request and has been stopped.
+    let backup = cluster.begin(
+        2,
+        &format!(
+            "daemon=$(systemctl show -P MainPID holond); kill -STOP $daemon
+            clusterctl volume backup data {FILE} & echo $! >/run/backup.pid
+            while [ -e /proc/$! ] && ! grep -q unix_stream /proc/$!/wchan; do sleep 0.1; done
+            kill -STOP $!; kill -CONT $daemon; wait $!"
+        ),
+    )?;
+    succeeds(cluster, 3, "grep volume-backup /run/heard")?;
+    let said = cluster.sh(3, "clusterctl status")?;
+    ensure!(said.contains("node2 is being read by `clusterctl volume backup`"), "status: {said}");
+    is_whole(cluster)?;
+    cluster.sh(2, "kill -CONT $(cat /run/backup.pid)")?;
+    ensure!(!backup.finish()?.status.success(), "the backup that was ended has succeeded");
+    cluster.sh(2, &format!("[ ! -e {FILE} ]"))?;
+    succeeds(cluster, 3, "tail -n 1 /run/heard | grep volume-synced")?;
+    let heard = cluster.sh(3, &format!("rm {HOOK} && cat /run/heard"))?;
+    ensure!(!heard.contains("volume-degraded"), "the hook has heard of a failure: {heard}");
+    ensure!(failures()? == before, "a node has logged the backup as a failure");
+    Ok(())
 }
 
 /// A copy that has merely been stopped is not taken for a restored one. Its file is enlarged, as by
