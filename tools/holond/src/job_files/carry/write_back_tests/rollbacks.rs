@@ -55,13 +55,13 @@ impl Recorded {
 
     /// Runs a script as the job, in the original or in its copy.
     fn job(&self, script: &str) {
-        if self.bench.record().has_copies() {
-            sh(&self.bench.copy, script);
-            return;
-        }
         let (pid, top) = (self.init.pid(), self.bench.original.display());
+        let view = match self.bench.record().has_copies() {
+            true => format!("mount --bind {} {top}", self.bench.copy.display()),
+            false => ":".into(),
+        };
         let user = "setpriv --reuid=nobody --regid=nogroup --clear-groups";
-        let line = format!("cd {top} && exec {user} sh -c \"$0\"");
+        let line = format!("{view} && cd {top} && exec {user} sh -c \"$0\"");
         let enter = ["-m", "-t", &pid.to_string(), "sh", "-c", &line, script];
         assert!(Command::new("nsenter").args(enter).status().expect("run").success(), "{script}");
     }
