@@ -4,7 +4,6 @@ use super::*;
 use crate::job_files::carry::fetch::{MeasureResults, RetryWriteBack};
 use crate::job_files::carry::moving;
 use nix::mount::{mount, umount2, MntFlags, MsFlags};
-use nix::sched::{unshare, CloneFlags};
 
 impl Bench {
     pub(super) fn retry(&self) -> Result<Option<String>, crate::rpc::CallError> {
@@ -41,24 +40,14 @@ impl Bench {
     }
 }
 
-/// Runs `work` in a thread whose mounts no other thread sees.
-fn with_own_mounts(work: impl FnOnce() + Send) {
-    let work = || {
-        unshare(CloneFlags::CLONE_NEWNS).expect("the tests run as root");
-        let none: Option<&str> = None;
-        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).expect("private");
-        work();
-    };
-    std::thread::scope(|scope| scope.spawn(work).join()).expect("no panic");
-}
-
 pub(super) fn sh_as_root(directory: &Path, script: &str) {
     let output = Command::new("sh").args(["-ec", script]).current_dir(directory).output();
     let output = output.expect("sh");
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Unmounts a file system that all threads see.
+/// Unmounts a file system. A thread must not have mounts of its own, because the workers that it
+/// starts would keep them when they serve other tests.
 pub(super) struct Mounted(pub(super) PathBuf);
 
 impl Drop for Mounted {
@@ -67,17 +56,16 @@ impl Drop for Mounted {
     }
 }
 
-/// Runs `check` with an original of 20 MiB that only its own thread sees.
+/// Runs `check` with an original of 20 MiB.
 fn on_small_disk(script: &'static str, check: fn(&Bench)) {
     let bench = Bench::new(false, ":");
-    with_own_mounts(|| {
-        let options = format!("size=20m,mode=755,uid={}", bench.record().account.uid);
-        mount(Some("tmpfs"), &bench.original, Some("tmpfs"), MsFlags::empty(), Some(&*options))
-            .expect("mounted");
-        sh(&bench.original, script);
-        bench.leave(":");
-        check(&bench);
-    });
+    let _mounted = Mounted(bench.original.clone());
+    let options = format!("size=20m,mode=755,uid={}", bench.record().account.uid);
+    mount(Some("tmpfs"), &bench.original, Some("tmpfs"), MsFlags::empty(), Some(&*options))
+        .expect("mounted");
+    sh(&bench.original, script);
+    bench.leave(":");
+    check(&bench);
 }
 
 /// The original is ext4 on a thin device, whose pool runs full. Writes then succeed and read back
