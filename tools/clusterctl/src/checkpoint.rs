@@ -8,6 +8,7 @@ use holon_api::id::JobRef;
 use holon_api::request::{CheckpointRequest, Reply, Request};
 use holon_api::rows::JobSaved;
 use holon_api::{ApiError, Code};
+use holon_filetree::discard::remove_own;
 use holon_filetree::publish::{Draft, Existing};
 use nix::sys::signal::{SigSet, Signal};
 use std::fs::{self, File, OpenOptions};
@@ -104,7 +105,7 @@ pub(crate) fn write_file(
             return Err(error.fix(format!("if the job has ended, try `clusterctl restore {name}`")));
         }
         Err(error) => {
-            let _ = fs::remove_file(&draft.path);
+            let _ = remove_own(&draft.path);
             return Err(error);
         }
     };

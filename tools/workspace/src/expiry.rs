@@ -3,8 +3,9 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use holon_filetree::discard::{remove_own, Order, Receipt};
 use holon_filetree::names;
 
 use crate::entry::{Entry, Stamp};
@@ -96,7 +97,7 @@ impl Workspaces {
             Slot::lock(dir.clone())?.ok_or(Error::Busy)?.touch()?;
             empty.save(&dir.join(INDEX))?;
             slot::add_hold(&dir, &job)?;
-            fs::remove_file(slot.dir.join(HOLDS).join(job)).context("write to", &slot.dir)?;
+            remove_own(slot.dir.join(HOLDS).join(job)).context("write to", &slot.dir)?;
         }
         Ok(())
     }
@@ -108,8 +109,8 @@ impl Workspaces {
             let Ok(Some(slot)) = Slot::lock(dir) else { continue };
             if holders(&slot.dir).iter().any(|job| jobs(job) == JobState::Active) {
                 let _ = slot.touch();
-            } else if deadline(&slot.dir).is_some_and(|time| time < times::now()) {
-                let _ = slot.remove();
+            } else if let Some(receipt) = expired(&slot.dir) {
+                let _ = slot.remove(&receipt);
             }
         }
     }
@@ -150,9 +151,13 @@ impl Workspaces {
         if !only_copy && has_only_copy(&dir) {
             return Err(Error::OnlyCopy);
         }
-        slot.remove().context("remove", &dir)
+        slot.remove(&Receipt::ordered(&Free)).context("remove", &dir)
     }
 }
+
+/// The user has named the workspace, and knows if it has the only copy of something.
+struct Free;
+impl Order for Free {}
 
 pub(crate) fn is_empty(dir: &Path) -> bool {
     dir.file_name().is_some_and(|name| name.to_string_lossy().contains(EMPTY))
@@ -177,6 +182,12 @@ fn deadline(dir: &Path) -> Option<i64> {
         }
         true => Some(used.saturating_add(KEEP_UNUSED)),
     }
+}
+
+fn expired(dir: &Path) -> Option<Receipt> {
+    let used = modified(&dir.join(LOCK))?;
+    let after = |time: i64| time.saturating_sub(used).try_into().ok().map(Duration::from_nanos);
+    Receipt::expired(after(times::now())?, after(deadline(dir)?)?)
 }
 
 /// Whether a fetch would get or withhold anything that the next push could destroy.

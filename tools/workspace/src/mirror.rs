@@ -1,12 +1,13 @@
 //! Makes a workspace equal to the client's listing.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, Permissions};
+use std::fs::{File, Permissions};
 use std::io;
 use std::mem::discriminant;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use holon_filetree::discard::{remove_own, Receipt};
 use holon_filetree::names::{self, as_path, IGNORE_FILE};
 
 use crate::content::{Sink, Transfer, Want};
@@ -23,6 +24,7 @@ const INCOMING: &str = "incoming";
 
 struct Mirror<'a> {
     tree: &'a Tree,
+    receipt: &'a Receipt,
     /// What the client has.
     listing: &'a [Entry],
     index: &'a mut Index,
@@ -34,7 +36,7 @@ struct Mirror<'a> {
 /// number of entries removed.
 pub(crate) fn update(
     link: &mut Link<'_>,
-    (tree, scratch): (&Tree, &Path),
+    (tree, scratch, receipt): (&Tree, &Path, &Receipt),
     index: &mut Index,
     present: Vec<Entry>,
     mut listing: Vec<Entry>,
@@ -49,11 +51,11 @@ pub(crate) fn update(
         withheld.for_each(|pair| pair.server = Stamp::NONE);
     }
     let before = present.len();
-    let present = prune(tree, index, present, &listing)?;
+    let present = prune((tree, receipt), index, present, &listing)?;
     times::date_sources(&mut listing, index.pushed, index.received);
     raise_times(index, &present, &mut listing);
     let incoming = scratch.join(INCOMING);
-    Mirror { tree, listing: &listing, index, incoming, file: None }
+    Mirror { tree, receipt, listing: &listing, index, incoming, file: None }
         .fill(link, &present, scratch)?;
     Ok((before - present.len()) as u64)
 }
@@ -71,7 +73,7 @@ fn spare_withheld(index: &Index, present: &[Entry], listing: &[Entry]) -> Result
 
 /// Removes what the client neither has nor has left here, and returns the rest.
 fn prune(
-    tree: &Tree,
+    (tree, receipt): (&Tree, &Receipt),
     index: &mut Index,
     present: Vec<Entry>,
     listing: &[Entry],
@@ -89,7 +91,7 @@ fn prune(
         };
         match stays {
             true => kept.push(old),
-            false => tree.remove(&old.path).context("remove", as_path(&old.path))?,
+            false => tree.remove(&old.path, receipt).context("remove", as_path(&old.path))?,
         }
     }
     kept.reverse();
@@ -175,7 +177,7 @@ impl Mirror<'_> {
     fn create(&self, entry: &Entry, exists: bool) -> io::Result<()> {
         if let Kind::Symlink(target) = &entry.kind {
             if exists {
-                self.tree.remove(&entry.path)?;
+                self.tree.remove(&entry.path, self.receipt)?;
             }
             return self.tree.make_link(&entry.path, target);
         }
@@ -194,7 +196,7 @@ impl Mirror<'_> {
 impl Sink for Mirror<'_> {
     fn begin(&mut self, entry: &Entry) -> Result<()> {
         let create = || File::create_new(&self.incoming);
-        let file = create().or_else(|_| fs::remove_file(&self.incoming).and_then(|()| create()));
+        let file = create().or_else(|_| remove_own(&self.incoming).and_then(|()| create()));
         self.file = Some(file.context("create", as_path(&entry.path))?);
         Ok(())
     }
@@ -210,7 +212,7 @@ impl Sink for Mirror<'_> {
         let path = as_path(&entry.path);
         let Some(len) = len else {
             self.index.pairs.remove(&entry.path);
-            return match self.tree.remove(&entry.path) {
+            return match self.tree.remove(&entry.path, self.receipt) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 removed => removed.context("remove", path),
             };

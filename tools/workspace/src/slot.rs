@@ -1,10 +1,11 @@
 //! The directory on the server that contains a workspace and its records.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
+use holon_filetree::discard::{self, Confirmation, Receipt};
 use holon_filetree::names::as_path;
 use rustix::fs::{flock, FlockOperation};
 use rustix::io::Errno;
@@ -50,7 +51,7 @@ pub(crate) fn add_hold(dir: &Path, job: &str) -> Result<(), Error> {
     let add = || {
         fs::create_dir_all(&holds)?;
         fs::write(holds.join(job), "")?;
-        remove_tree(&dir.join(CHANGED))?;
+        discard::remove_own(dir.join(CHANGED))?;
         [&holds, dir].into_iter().try_for_each(|it| File::open(it)?.sync_all())
     };
     add().context("write to", &holds)
@@ -76,19 +77,43 @@ impl Slot {
         Ok(times::modified(&meta.context("write to", &self.dir)?))
     }
 
-    pub(crate) fn remove(self) -> io::Result<()> {
+    /// Covers all in the workspace that the client has not withheld, unless a job holds it.
+    pub(crate) fn receipt(&self) -> Option<Receipt> {
+        holders(&self.dir).is_empty().then(|| Receipt::confirmed(&Unheld))
+    }
+
+    pub(crate) fn remove(self, receipt: &Receipt) -> io::Result<()> {
         // The holds go first, or a fetch would take the missing files for a job's deletions.
-        remove_tree(&self.dir.join(HOLDS))?;
+        discard::delete(&self.dir.join(HOLDS), receipt)?;
         for child in fs::read_dir(&self.dir)? {
             let child = child?;
             if child.file_name() != LOCK {
-                remove_tree(&child.path())?;
+                discard::delete(&child.path(), receipt)?;
             }
         }
-        fs::remove_file(self.dir.join(LOCK))?;
+        discard::remove_own(self.dir.join(LOCK))?;
         fs::remove_dir(&self.dir)
     }
+
+    /// Makes the files a workspace of their own, which is listed and freed like any other.
+    pub(crate) fn set_aside(&self) -> Result<(), Error> {
+        let dir = self.dir.with_extension(times::now().to_string());
+        create(&dir)?;
+        Self::lock(dir.clone())?.ok_or(Error::Busy)?.touch()?;
+        let take = || {
+            // Without it, nothing would tell that they are the only copy.
+            fs::copy(self.dir.join(OLD_INDEX), dir.join(OLD_INDEX))?;
+            File::open(dir.join(OLD_INDEX))?.sync_all()?;
+            fs::rename(self.dir.join(FILES), dir.join(FILES))
+        };
+        take().context("write to", &dir)
+    }
 }
+
+/// A hold ends only when the client has confirmed that the results are durable, or has given them
+/// up, or when the job has changed nothing.
+struct Unheld;
+impl Confirmation for Unheld {}
 
 pub(crate) fn holders(dir: &Path) -> Vec<String> {
     let holds = fs::read_dir(dir.join(HOLDS)).into_iter().flatten().flatten();
@@ -99,20 +124,4 @@ pub(crate) fn holders(dir: &Path) -> Vec<String> {
 
 pub(crate) fn modified(path: &Path) -> Option<i64> {
     fs::metadata(path).ok().as_ref().map(times::modified)
-}
-
-/// Removes an entry if it exists, even if it contains read-only directories.
-pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
-    let meta = match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        meta => meta?,
-    };
-    if !meta.is_dir() {
-        return fs::remove_file(path);
-    }
-    fs::remove_dir_all(path).or_else(|_| {
-        fs::set_permissions(path, Permissions::from_mode(0o700))?;
-        fs::read_dir(path)?.try_for_each(|child| remove_tree(&child?.path()))?;
-        fs::remove_dir(path)
-    })
 }

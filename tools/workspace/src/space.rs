@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::fs::{self, File};
 use std::path::Path;
 
+use holon_filetree::discard::remove_own_tree;
 use holon_filetree::names::{self, EARLIER_STAGING_PREFIX};
 use holon_filetree::Capacity;
 use rustix::fs::{flock, FlockOperation};
@@ -47,7 +48,7 @@ fn remove_abandoned(parent: &Path) {
             && File::open(child.path())
                 .is_ok_and(|dir| flock(dir, FlockOperation::NonBlockingLockExclusive).is_ok());
         if is_abandoned {
-            let _ = fs::remove_dir_all(child.path());
+            let _ = remove_own_tree(child.path());
         }
     }
 }

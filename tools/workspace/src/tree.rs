@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
+use holon_filetree::discard::{self, Receipt};
 use holon_filetree::fs::Access;
 use holon_filetree::names::{self, as_path};
 use holon_filetree::{Fs, Real, Stat};
@@ -96,12 +97,10 @@ impl Tree {
     }
 
     /// Removes any entry but a directory with content.
-    pub(crate) fn remove(&self, path: &[u8]) -> io::Result<()> {
-        self.at(path, |at| match self.fs.unlink(at) {
-            Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
-                self.fs.remove_directory(at)
-            }
-            result => result,
+    pub(crate) fn remove(&self, path: &[u8], receipt: &Receipt) -> io::Result<()> {
+        self.at(path, |at| match self.fs.open(at, Access::Path)?.metadata()?.is_dir() {
+            true => self.fs.remove_directory(at),
+            false => discard::delete_at(at.0, at.1, receipt),
         })
     }
 

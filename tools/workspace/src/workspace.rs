@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use holon_filetree::discard::{self, remove_own, remove_own_tree};
 use holon_filetree::names::{self, as_bytes};
 use rustix::fs::{flock, FlockOperation};
 
@@ -16,7 +17,7 @@ use crate::link::{Link, PULL_VERSION, VERSION};
 use crate::mapped::Mapped;
 use crate::report::{Activity, Report};
 use crate::repository::{self, Weight};
-use crate::slot::{self, add_hold, holders, modified, remove_tree, Slot, HOLDS, INDEX, OLD_INDEX};
+use crate::slot::{self, add_hold, holders, modified, Slot, HOLDS, INDEX, OLD_INDEX};
 use crate::times::{self, SECOND};
 use crate::tree::Tree;
 use crate::{expiry, mirror, scan};
@@ -135,12 +136,13 @@ impl Workspace {
 
     /// Ends the reservation. The next push overwrites changes that were not sent.
     pub fn release(self) -> Result<(), Error> {
-        if expiry::is_empty(&self.slot.dir) {
-            let dir = self.slot.dir.clone();
-            return self.slot.remove().context("remove", &dir);
+        let dir = self.slot.dir.clone();
+        let hold = self.job.get().map(|job| dir.join(HOLDS).join(job));
+        hold.map_or(Ok(()), |hold| remove_own(&hold).context("remove", &hold))?;
+        match self.slot.receipt().filter(|_| expiry::is_empty(&dir)) {
+            Some(receipt) => self.slot.remove(&receipt).context("remove", &dir),
+            None => Ok(()),
         }
-        let hold = self.job.get().map(|job| self.slot.dir.join(HOLDS).join(job));
-        hold.map_or(Ok(()), |hold| remove_tree(&hold).context("remove", &hold))
     }
 
     /// Sends the changes of the job, whose command has exited, to a client that calls `pull` and
@@ -245,11 +247,12 @@ impl Workspace {
             return Ok(());
         }
         self.index.save(&self.slot.dir.join(INDEX))?;
-        remove_tree(&self.slot.dir.join(slot::CHANGED)).context("write to", &self.slot.dir)
+        remove_own(self.slot.dir.join(slot::CHANGED)).context("write to", &self.slot.dir)
     }
 
     fn update(&mut self, link: &mut Link<'_>) -> Result<u64, Error> {
         let (path, dir) = (self.path(), &self.slot.dir);
+        let receipt = self.slot.receipt().ok_or(Error::Busy)?;
         let (stored, old) = (dir.join(INDEX), dir.join(OLD_INDEX));
         self.index.boot = boot_id()?;
         // Without an index, all files are compared by their hashes.
@@ -258,7 +261,7 @@ impl Workspace {
         // next push still has to know which results stay.
         match fs::rename(&stored, &old) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            renamed => renamed.or_else(|_| remove_tree(&stored)).context("remove", &stored)?,
+            renamed => renamed.or_else(|_| remove_own_tree(&stored)).context("remove", &stored)?,
         }
         let open = || -> Result<_, Error> {
             fs::create_dir_all(&path).context("create", &path)?;
@@ -266,14 +269,18 @@ impl Workspace {
         };
         // Whatever the last job has left must not block all later runs.
         let (tree, present) = open().or_else(|_| {
-            remove_tree(&path).context("remove", &path)?;
+            match self.index.has_withheld() {
+                true => self.slot.set_aside()?,
+                false => discard::delete(&path, &receipt).context("remove", &path)?,
+            }
             open()
         })?;
         let listing = entry::get_listing(link)?;
         self.index.received = self.slot.touch()?;
-        let removed = mirror::update(link, (&tree, dir), &mut self.index, present, listing)?;
+        let removed =
+            mirror::update(link, (&tree, dir, &receipt), &mut self.index, present, listing)?;
         self.index.save(&stored)?;
-        remove_tree(&old).context("remove", &old)?;
+        remove_own_tree(&old).context("remove", &old)?;
         Ok(removed)
     }
 }

@@ -121,3 +121,14 @@ fn a_changed_protected_file_keeps_the_workspace() {
     rig.push();
     assert_eq!(sh(&rig.held().expect("held").path(), "cat .envrc"), "job\n");
 }
+
+#[test]
+fn a_workspace_that_cannot_be_scanned_keeps_its_withheld_results() {
+    let rig = ignoring(&["a"], "build/\n");
+    rig.sh("mkdir build; echo 1 >build/log");
+    let path = rig.server.list().remove(0).path;
+    sh(&path, "n=$(printf %0250d 0); mkdir -p build/$(for i in $(seq 20); do printf $n/; done)");
+    assert!(rig.sh("test ! -e build; cat a").is_complete());
+    let kept: Vec<_> = rig.server.list().into_iter().filter(|it| it.has_only_copy).collect();
+    assert_eq!((kept.len(), sh(&kept[0].path, "cat build/log").trim()), (1, "1"));
+}

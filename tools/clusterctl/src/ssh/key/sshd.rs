@@ -6,6 +6,7 @@
 use super::file::{self, Readers};
 use crate::args::key::key_name;
 use holon_api::{ApiError, Code};
+use holon_filetree::discard::remove_own;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -43,9 +44,9 @@ pub(super) fn lock(user: &str) -> Result<(), ApiError> {
     }
     activate(user, &setting).map_err(|why| {
         if !was_locked {
-            let _ = std::fs::remove_file(&path);
+            let _ = remove_own(&path);
             // Otherwise the next lock would authorize this key too.
-            let _ = std::fs::remove_file(keys_path(user));
+            let _ = remove_own(keys_path(user));
         }
         failed(why).fix(format!(
             "check that sshd runs, that sshd_config includes {SETTINGS_DIR}/*.conf, and that no \

@@ -6,10 +6,15 @@ use crate::ssh::tunnel::{files, mux};
 use holon_api::frame::Connection;
 use holon_api::request::{CheckpointRequest, Reply, Request};
 use holon_api::{ApiError, Code};
+use holon_filetree::discard::{self, Confirmation, Receipt};
 use std::io;
 use std::net::Shutdown;
 use std::os::fd::AsRawFd;
 use std::sync::mpsc;
+
+/// The client has confirmed that its copy is on its disk.
+struct Received;
+impl Confirmation for Received {}
 
 /// With `stop`, the file is all that remains of the job, so it is kept until the client confirms
 /// that its copy is on disk.
@@ -45,7 +50,7 @@ pub(super) fn serve(
     // The client would take an error reply for data, but it notices a short file.
     let sent = client.send(&saved).and_then(|()| files::send(&file, client, |_, _| {}));
     if let Some(path) = kept.filter(|_| sent.is_ok() && confirmed.recv().is_ok()) {
-        let _ = std::fs::remove_file(path);
+        let _ = discard::delete(&path, &Receipt::confirmed(&Received));
     }
     Ok(())
 }

@@ -12,9 +12,10 @@ use crate::args::{Args, RestoreOptions};
 use crate::{checkpoint, job, output, table};
 use holon_api::id::JobRef;
 use holon_api::{ApiError, Code};
+use holon_filetree::discard::{self, Receipt};
 use nix::sys::signal::{SigSet, Signal};
 use serde_json::json;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Seek;
 use std::os::unix::fs::fchown;
 use std::path::Path;
@@ -78,15 +79,16 @@ fn save(
     let shown = path.display();
     match stop {
         true => output::note(&format!("job {number} is stopped; sending its checkpoint {shown}")),
-        false => fs::remove_file(&path).map_err(Failure::at(&path))?,
+        // The job goes on.
+        false => discard::remove_own(&path).map_err(Failure::at(&path))?,
     }
     // The export has blocked these, but the upload can be interrupted at any point.
     let _ = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM]).thread_unblock();
     let seal = Seal { identity: &key.identity, name: &name };
     match remote.stream().and_then(|space| transfer::upload(&space, seal, &file)) {
-        Ok(bytes) => {
-            let _ = fs::remove_file(&path);
-            stored(args, &name, &to.place, bytes)
+        Ok(uploaded) => {
+            let _ = discard::delete(&path, &Receipt::confirmed(&uploaded));
+            stored(args, &name, &to.place, uploaded.bytes)
         }
         Err(failure) if stop => {
             let what = format!("cannot store job {number} at {}", to.place);
@@ -117,7 +119,7 @@ fn put(args: &Args, path: &Path, to: &StoreAccess, name: Option<&str>) -> Result
     let remote = Remote::open(&to.place)?;
     let key = Key::load_or_create(to.key.as_deref())?;
     let seal = Seal { identity: &key.identity, name: &name };
-    let bytes = transfer::upload(&remote.stream()?, seal, &file)?;
+    let bytes = transfer::upload(&remote.stream()?, seal, &file)?.bytes;
     stored(args, &name, &to.place, bytes)
 }
 

@@ -14,6 +14,7 @@ use crate::ssh::tunnel::{Service, Session};
 use crate::{output, table};
 use holon_api::frame::Connection;
 use holon_api::ApiError;
+use holon_filetree::discard::remove_own;
 use nix::errno::Errno;
 use nix::poll::{poll, PollFd, PollFlags};
 use parking_lot::Mutex;
@@ -113,7 +114,7 @@ impl Lenders {
         let inode = || fs::metadata(&path).map(|it| it.ino()).ok();
         // The previous connection of a lender that has crashed may still be listening.
         let bind = || {
-            let _ = fs::remove_file(&path);
+            let _ = remove_own(&path);
             UnixListener::bind(&path).map(|listener| (listener, inode()))
         };
         let ((mut listener, mut own), mut heard) = (bind()?, Instant::now());

@@ -8,6 +8,7 @@ use super::paths;
 use super::wire::{self, CopyRow, Incoming, Listing, Outgoing, Request};
 use holon_api::frame::Connection;
 use holon_checkpoint_file::Pipeline;
+use holon_filetree::discard::{self, Order, Receipt};
 use holon_filetree::Capacity;
 use nix::errno::Errno;
 use nix::fcntl::{fallocate, FallocateFlags};
@@ -32,6 +33,8 @@ pub(super) struct Space {
     quota: u64,
 }
 
+impl Order for Request {}
+
 impl Space {
     pub(super) fn open(directory: PathBuf, quota: u64) -> Result<Self> {
         paths::create(&directory)?;
@@ -50,9 +53,10 @@ impl Space {
                 PIPELINE.send(&file, 0..len, |_, it| wire::send(connection, (), it), || Ok(()))?;
                 Outgoing(connection).finish()
             }
-            Request::Remove { name } => {
-                let lock = self.lock()?;
-                fs::remove_file(self.path(&name, COPY)?).map_err(missing)?;
+            Request::Remove { ref name } => {
+                let (lock, path) = (self.lock()?, self.path(name, COPY)?);
+                fs::symlink_metadata(&path).map_err(missing)?;
+                discard::delete(&path, &Receipt::ordered(&request))?;
                 drop(lock);
                 wire::send(connection, (), &[])
             }
@@ -82,7 +86,7 @@ impl Space {
             let entry = entry?;
             let (name, path) = (entry.file_name().to_string_lossy().into_owned(), entry.path());
             if name.ends_with(DRAFT) && File::open(&path)?.try_lock_shared().is_ok() {
-                fs::remove_file(&path)?;
+                discard::remove_own(&path)?;
                 continue;
             }
             let metadata = entry.metadata()?;
@@ -118,7 +122,7 @@ impl Space {
         let received = reserved.and_then(|()| receive(connection, &file, len_max));
         let lock = self.lock()?;
         if received.is_err() {
-            let _ = fs::remove_file(&draft);
+            let _ = discard::remove_own(&draft);
             return received;
         }
         fs::rename(&draft, &target)?;

@@ -61,7 +61,7 @@ fn is_empty(space: &Space) -> bool {
 fn a_copy_is_stored_listed_fetched_and_removed() {
     let ((_directory, space), (bytes, file), key) = (space(), sample(), Identity::generate());
     let seal = Seal { identity: &key, name: "sim" };
-    assert_eq!(with(&space, |it| upload(it, seal, &file)), Ok(600_000));
+    assert_eq!(with(&space, |it| upload(it, seal, &file).map(|it| it.bytes)), Ok(600_000));
     assert_eq!(with(&space, |it| begin(it, "sim", 1)), Err(Failure::Exists));
     assert!(matches!(with(&space, |it| begin(it, "b", 600_000)), Err(Failure::Full { .. })));
     assert_eq!(space.list().expect("listed").copies[0].name, "sim");

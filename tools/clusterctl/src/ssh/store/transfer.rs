@@ -6,6 +6,7 @@ use super::wire::{self, Incoming, Outgoing, Request};
 use crate::output;
 use crate::table::size;
 use holon_api::frame::Connection;
+use holon_filetree::discard::Confirmation;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Returns the size of the file, once the space has confirmed that the copy is on its disk.
-pub(super) fn upload(space: &Connection, seal: Seal<'_>, file: &File) -> Result<u64> {
+pub(super) fn upload(space: &Connection, seal: Seal<'_>, file: &File) -> Result<Uploaded> {
     let metadata = file.metadata()?;
     let len = metadata.len();
     wire::ask::<()>(space, Request::Put { name: seal.name.into(), len_max: seal::len_max(len) })?;
@@ -22,7 +23,7 @@ pub(super) fn upload(space: &Connection, seal: Seal<'_>, file: &File) -> Result<
     let mut data = Outgoing(space);
     let sent = seal.encrypt(label, Progress::new("sent", file, len), &mut data);
     match sent.and_then(|()| data.finish()) {
-        Ok(()) => wire::receive::<()>(space).map(|()| len),
+        Ok(()) => wire::receive::<()>(space).map(|()| Uploaded { bytes: len }),
         // The space may have given its reason for closing the stream.
         Err(Failure::Lost) => wire::receive::<()>(space).and(Err(Failure::Lost)),
         Err(failure) => Err(failure),
@@ -33,6 +34,14 @@ pub(super) fn download(space: &Connection, seal: Seal<'_>, to: impl Write) -> Re
     let len: u64 = wire::ask(space, Request::Get { name: seal.name.into() })?;
     seal.decrypt(Progress::new("fetched", Incoming::new(space, len), len), to)
 }
+
+/// A space has replied that it has synced a copy.
+#[derive(Debug)]
+pub(super) struct Uploaded {
+    pub(super) bytes: u64,
+}
+
+impl Confirmation for Uploaded {}
 
 struct Progress<R> {
     verb: &'static str,
