@@ -16,11 +16,13 @@ impl Origin {
     pub const ROLLBACK: &str = "rollback";
     /// The label of a write-back that may replace changes since the job's checkpoint.
     pub const AFTER_RESTORE: &str = "write-back after a restore";
+    /// The label of the copy in which a lost run has worked.
+    pub const LOST_RUN: &str = "lost run";
 
     /// Whether its versions stay until they are freed, or all of them have been written again. The
     /// label decides, because that is stored before anything is displaced.
     pub fn is_held(&self) -> bool {
-        [Self::ROLLBACK, Self::AFTER_RESTORE].contains(&&*self.label)
+        [Self::ROLLBACK, Self::AFTER_RESTORE, Self::LOST_RUN].contains(&&*self.label)
     }
 }
 

@@ -125,6 +125,11 @@ impl JobWatchers {
     }
 }
 
+fn record_writes(jobs: &Arc<crate::job::Jobs>) {
+    crate::job::witnesses::tick(jobs);
+    writes::tick(jobs);
+}
+
 /// The loop of the `tick` thread. Work that can block must not run directly on it.
 pub(crate) fn run(daemon: &Arc<Daemon>) {
     let (mut finisher, mut keeper) = (Exclusive::default(), Exclusive::default());
@@ -163,7 +168,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
             end::end_leftovers(&daemon.jobs);
         }
         if due.jobs || daemon.jobs.writes.is_watching() {
-            recorder.run(&daemon.jobs, writes::tick);
+            recorder.run(&daemon.jobs, record_writes);
         }
         if count == 1 || count.is_multiple_of(SLOW_TICKS) {
             sessions.run(&daemon.jobs, |jobs| {

@@ -121,7 +121,9 @@ fn hand_over(it: &HomeMoves, record: &JobRecord, to: u32, freeze_us: u64) -> Set
             return Settled::Undecided;
         }
     }
-    moving::sync_originals(&it.files, record);
+    if !moving::sync_originals(&it.files, record) && it.cluster.is_up(to) {
+        return Settled::Undecided;
+    }
     // The takeover evicts a service from a new home whose daemon has failed.
     let reply = match record.is_service() && record.runs_again() {
         true if vitals::still_fails(&it.cluster, to) => Err(CallError::Down),

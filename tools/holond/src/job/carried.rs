@@ -19,6 +19,7 @@ use crate::node::Node;
 use anyhow::{bail, Context, Result};
 use holon_api::request::RunSpec;
 use holon_api::ApiError;
+use holon_filetree::discard;
 use nix::fcntl::{openat2, AtFlags, OFlag, OpenHow, ResolveFlag, AT_FDCWD};
 use nix::unistd::{faccessat, AccessFlags};
 use std::ffi::OsString;
@@ -103,6 +104,19 @@ impl Place {
         self.copy().with_extension("doubts")
     }
 
+    /// It exists if a sync of the job's originals has failed, and its mtime tells when. All of its
+    /// places share it, because an ordinary job has none until it is restored.
+    pub(crate) fn unsynced(&self) -> PathBuf {
+        self.parent.join("unsynced")
+    }
+
+    /// Creates that file. It need not be durable, because the unwritten pages are not either.
+    pub(crate) fn note_unsynced(&self) -> Result<()> {
+        self.create_parent()?;
+        let created = fs::File::create(self.unsynced());
+        created.map(drop).with_context(|| format!("cannot write to {}", self.parent.display()))
+    }
+
     /// When the job has last begun to work in the original, in seconds and nanoseconds.
     pub(crate) fn used_since(&self) -> Option<(i64, i64)> {
         let noted = fs::metadata(self.copy().with_extension("boot")).ok()?;
@@ -113,7 +127,7 @@ impl Place {
     pub(crate) fn note_use(&self) -> Result<()> {
         self.create_parent()?;
         for stale in [self.intent(), self.ancestor(), self.baseline()] {
-            let _ = fs::remove_file(stale);
+            let _ = discard::remove_own(stale);
         }
         let boot = procfs::sys::kernel::random::boot_id()?;
         Ok(store::put(&self.parent, &format!("{}.boot", self.name), boot.as_bytes())?)
@@ -143,7 +157,7 @@ pub(super) fn mounts_for_start(jobs: &Jobs, record: &JobRecord) -> Result<Vec<Ca
     for (index, carried) in record.carried.iter().enumerate() {
         match carried.copy_on.or(carried.node) {
             holder if holder == own => {}
-            // The copy of the lost run is given up.
+            // The node with the copy of the lost run puts it into the user's store.
             _ if carried.node == own => {
                 jobs.cluster.change_job(record.job, |it| it.carried[index].copy_on = None);
             }

@@ -29,6 +29,7 @@ pub(crate) struct Jobs {
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
     pub(crate) writes: super::writes::Recorder,
+    pub(crate) witnesses: super::witnesses::Witnesses,
     pub(crate) absences: super::lent::Absences,
     pub(crate) memory_victims: lost_memory::Victims,
     /// Writes back the carried directories of a job whose processes have exited. It returns false
@@ -63,6 +64,7 @@ impl Jobs {
             restartables: Restartables::default(),
             commands: Commands::default(),
             writes: super::writes::Recorder::new(&cluster.node.state_dir),
+            witnesses: Default::default(),
             absences: Default::default(),
             memory_victims: lost_memory::Victims::default(),
             deliver_results: Default::default(),

@@ -24,6 +24,7 @@ pub(crate) mod pids;
 pub(crate) mod requests;
 pub(crate) mod stdio;
 pub(crate) mod supervisor;
+pub(crate) mod witnesses;
 pub(crate) mod writes;
 
 pub(crate) use handle::Jobs;

@@ -200,8 +200,19 @@ fn create(
         end::clear_away(&[instance], QUERY_TIME);
         return Err(error);
     }
-    jobs.writes.begin(record, instance, init.pid, &scope(&config.view));
+    observe(jobs, record, &config, &init);
     Ok(init)
+}
+
+/// Begins to follow the writes of a run that has no process yet, and their errors.
+fn observe(jobs: &Jobs, record: &JobRecord, config: &InitConfig, init: &InitHandle) {
+    let scope = scope(&config.view);
+    jobs.writes.begin(record, config.instance, init.pid, &scope);
+    match &config.view {
+        View::Portable(it) => jobs.witnesses.begin(record, Some(&it.carried)),
+        _ if matches!(scope, Scope::Disk) => jobs.witnesses.begin(record, None),
+        _ => {}
+    }
 }
 
 /// Completes the root of a portable job whose command starts here. A service has declared its

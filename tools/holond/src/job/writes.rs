@@ -176,7 +176,8 @@ impl Recorder {
         }
         let points = fanotify::mount_points();
         let wide = points.iter().filter(|it| is_wide && it.1 && is_for_users(&it.0));
-        let mut ids: Vec<u64> = wide.flat_map(|it| state.watch(init, &it.0, &points)).collect();
+        let wide = wide.filter_map(|it| Some((state.watch(init, &it.0, &points).ok()?, &it.0)));
+        let (mut ids, watched): (Vec<u64>, Vec<_>) = wide.unzip();
         let results: Vec<_> = tops.iter().map(|top| state.watch(init, top, &points)).collect();
         self.start_reader(state);
         let history = || History::new(&record.started, &boot_id(), now());
@@ -184,6 +185,9 @@ impl Recorder {
         let journal = state.journals.entry(record.job).or_insert_with(new);
         let head = &mut journal.history.head;
         let is_new_run = head.run.replace(Run { instance }) != Some(Run { instance });
+        if is_new_run {
+            head.points = watched.iter().map(|it| it.as_os_str().into()).collect();
+        }
         for (top, result) in tops.iter().zip(results) {
             head.tops.retain(|it| path_of(it) != top);
             match result {
@@ -283,6 +287,13 @@ impl Recorder {
         let mut state = self.0.state.lock();
         let all = state.journal(record).map(|it| it.history.used()).unwrap_or_default();
         all.into_iter().filter(|it| is_wanted(it.0)).map(|it| (it.0.into(), it.1)).collect()
+    }
+
+    /// All files that a job has written, if none on the mount at `point` can be missing.
+    pub(crate) fn all_written(&self, record: &JobRecord, point: &Path) -> Option<Vec<PathBuf>> {
+        let mut state = self.0.state.lock();
+        let history = &state.journal(record)?.history;
+        history.is_complete_on(point).then(|| history.used().into_keys().map(Into::into).collect())
     }
 
     /// Whether [`tick`] has work although no job runs. This does not block.

@@ -5,10 +5,12 @@ pub(super) mod sync_tests;
 
 use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::Cluster;
 use crate::job_files::Progress;
 use crate::node::Node;
 use anyhow::{ensure, Context, Result};
 use holon_checkpoint_file::{Commit, Reader, Sink};
+use holon_filetree::discard::{self, Confirmation, Receipt};
 use holon_filetree::Capacity;
 use std::cmp::Ordering;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -56,6 +58,21 @@ pub(super) fn is_garbage(job: Option<&JobRecord>, own: u32, file: FileId, idle: 
         Ordering::Less => is_settled,
         Ordering::Equal => last.is_committed && is_replaced && is_abandoned,
         Ordering::Greater => is_abandoned,
+    }
+}
+
+/// A record which shows that a file has a durable successor, or has never been a checkpoint. The
+/// successor is a later checkpoint, or the synced results of the job.
+pub(super) struct Superseded;
+impl Confirmation for Superseded {}
+
+/// Deletes a file that has not been written for `idle`, if it [`is_garbage`].
+pub(super) fn collect(cluster: &Cluster, job: u32, file: FileId, idle: Duration) {
+    let (record, path) = (cluster.job(job), path(&cluster.node, job, file));
+    if is_garbage(record.as_ref(), cluster.node.own(), file, idle) {
+        if let Err(error) = discard::delete(&path, &Receipt::confirmed(&Superseded)) {
+            log::warn!("cannot remove {}: {error}", path.display());
+        }
     }
 }
 
@@ -115,12 +132,13 @@ pub(super) fn sync(file: &File) -> Result<()> {
     Ok(file.sync_data()?)
 }
 
-/// Frees all but the first `len` bytes of a file. With 0, it removes the file.
+/// Frees all but the first `len` bytes of a file, if no record names the rest. With 0, it removes
+/// the draft.
 pub(crate) fn cut(node: &Node, job: u32, file: FileId, len: u64) {
     let path = path(node, job, file);
     let shorten = |file: File| file.set_len(len.min(file.metadata()?.len()));
     let result = match len {
-        0 => fs::remove_file(&path),
+        0 => discard::remove_own(&path),
         _ => OpenOptions::new().write(true).open(&path).and_then(shorten),
     };
     if let Some(error) = result.err().filter(|it| it.kind() != std::io::ErrorKind::NotFound) {

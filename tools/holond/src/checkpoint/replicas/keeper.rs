@@ -327,9 +327,7 @@ pub(crate) fn sweep(it: &Arc<Checkpoints>) {
     let (is_informed, busy) = (it.cluster.is_synced(), it.replicas.busy());
     for (job, file, idle) in disk::list(&it.node) {
         let idle = if is_informed && !busy.contains(&job) { idle } else { Duration::ZERO };
-        if disk::is_garbage(it.cluster.job(job).as_ref(), it.node.own(), file, idle) {
-            disk::cut(&it.node, job, file, 0);
-        }
+        disk::collect(&it.cluster, job, file, idle);
     }
 }
 

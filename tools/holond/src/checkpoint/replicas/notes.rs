@@ -12,6 +12,7 @@ use crate::node::Node;
 use anyhow::{ensure, Context, Result};
 use holon_checkpoint_file::BLOCK_LEN;
 use holon_cluster_state::stream::{Notes, Stream};
+use holon_filetree::discard::{self, Receipt};
 use rustix::fs::{flock, FlockOperation};
 use serde::de::DeserializeOwned;
 use serde::Serialize;
@@ -146,7 +147,7 @@ pub(super) fn sweep(cluster: &Cluster) {
     let entries = fs::read_dir(cluster.node.state_dir.join(DIRECTORY));
     for entry in entries.into_iter().flatten().flatten().filter(|it| is_unneeded(it) == Some(true))
     {
-        if let Err(error) = fs::remove_file(entry.path()) {
+        if let Err(error) = discard::delete(&entry.path(), &Receipt::confirmed(&disk::Superseded)) {
             log::warn!("cannot remove {}: {error}", entry.path().display());
         }
     }

@@ -1,7 +1,7 @@
 //! Ends a job: its command exits, then its last process on any node, and then its namespaces are
 //! removed on all nodes.
 
-mod durable;
+pub(crate) mod durable;
 mod report;
 
 pub(crate) use report::await_outcome;

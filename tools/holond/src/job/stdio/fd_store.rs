@@ -1,5 +1,5 @@
-//! Keeps the terminals of jobs, and the watch on their files, in systemd's file descriptor store
-//! across a daemon restart.
+//! Keeps the terminals of jobs, the watch on their files and the descriptors for their syncs in
+//! systemd's file descriptor store across a daemon restart.
 //!
 //! Closing the master of a terminal hangs it up, so systemd holds a copy. Descriptors that came
 //! from users are never stored, because closing one could block systemd.
@@ -14,6 +14,7 @@ const PREFIX: &str = "terminal-";
 const WATCH: &str = "mount-writes";
 /// The group of release 0.3.0, which watches whole file systems.
 const FORMER_WATCH: &str = "writes";
+const WITNESS: &str = "sync-";
 
 fn name(job: u32) -> String {
     format!("{PREFIX}{job}")
@@ -61,6 +62,24 @@ fn forget_group(name: &str) {
     }
 }
 
+/// Stores a descriptor of a local disk, which learns of the write errors during a restart too.
+pub(crate) fn keep_witness(job: u32, device: u64, witness: BorrowedFd<'_>) {
+    let name = format!("{WITNESS}{job}-{device}");
+    let state = [NotifyState::FdStore, NotifyState::FdName(&name), NotifyState::Custom("FDPOLL=0")];
+    if let Err(error) = sd_notify::notify_with_fds(&state, &[witness]) {
+        log::warn!("job {job}: cannot store the descriptor for its syncs with systemd: {error}");
+    }
+}
+
+/// Removes that descriptor from the store.
+pub(crate) fn forget_witness(job: u32, device: u64) {
+    let name = format!("{WITNESS}{job}-{device}");
+    if let Err(error) = sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(&name)])
+    {
+        log::warn!("job {job}: cannot remove a descriptor from systemd's store: {error}");
+    }
+}
+
 /// What systemd has passed to this daemon, and nobody has taken yet.
 static PASSED: LazyLock<Mutex<Vec<(String, OwnedFd)>>> = LazyLock::new(|| {
     let all = sd_notify::listen_fds_with_names()
@@ -72,7 +91,24 @@ static PASSED: LazyLock<Mutex<Vec<(String, OwnedFd)>>> = LazyLock::new(|| {
 /// Takes the terminals that systemd has passed to this daemon, with their jobs.
 pub(crate) fn take() -> Vec<(u32, OwnedFd)> {
     let terminal = |(name, fd): (String, _)| Some((name.strip_prefix(PREFIX)?.parse().ok()?, fd));
-    PASSED.lock().extract_if(.., |(name, _)| name != WATCH).filter_map(terminal).collect()
+    PASSED
+        .lock()
+        .extract_if(.., |(name, _)| name != WATCH && !name.starts_with(WITNESS))
+        .filter_map(terminal)
+        .collect()
+}
+
+/// Takes the descriptors that [`keep_witness`] has stored, with their jobs and devices.
+pub(crate) fn take_witnesses() -> Vec<(u32, u64, OwnedFd)> {
+    let witness = |(name, fd): (String, _)| {
+        let (job, device) = name.strip_prefix(WITNESS)?.split_once('-')?;
+        Some((job.parse().ok()?, device.parse().ok()?, fd))
+    };
+    PASSED
+        .lock()
+        .extract_if(.., |(name, _)| name.starts_with(WITNESS))
+        .filter_map(witness)
+        .collect()
 }
 
 /// Takes the group that [`keep_watch`] has stored.

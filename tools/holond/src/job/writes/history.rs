@@ -89,6 +89,8 @@ pub(super) struct Head {
     pub(super) tops: Vec<Arg>,
     /// The watched mounts of the last run.
     pub(super) mount_ids: Vec<u64>,
+    /// The mount points that have been watched since the last run began.
+    pub(super) points: Vec<Arg>,
     /// The number and the time of the latest checkpoints.
     marks: Vec<(u64, Time)>,
     /// The time of the last mark.
@@ -149,6 +151,11 @@ impl History {
         (self.latest, self.len) = (self.latest.max(usage.latest()), self.len + usage.len());
         self.len -= self.files.insert(file, usage.clone()).map_or(0, |it| it.len());
         Line::File(file, usage)
+    }
+
+    /// Whether no event of the last run on the mount at `point` can be missing.
+    pub(super) fn is_complete_on(&self, point: &Path) -> bool {
+        self.head.complete_from == 0 && self.head.points.iter().any(|it| path_of(it) == point)
     }
 
     pub(super) fn covers(&self, path: &Path) -> bool {

@@ -86,7 +86,7 @@ pub(super) fn forward(it: &JobFiles, record: &JobRecord, index: usize, to: u32) 
     }
     if carried.node == Some(to) {
         // Another thread may have sent it too.
-        let _ = fs::remove_file(&file);
+        let _ = holon_filetree::discard::remove_own(&file);
     }
     Ok(())
 }

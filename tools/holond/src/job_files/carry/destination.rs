@@ -3,7 +3,7 @@
 use super::baseline::Baseline;
 use super::fetch::Fetch;
 use super::original::{Conflict, Original, Sequel};
-use super::{empty_tree, locks, remove, replaced};
+use super::{locks, lost, moving, replaced};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::JobRecord;
 use crate::cluster::table::merge;
@@ -98,7 +98,8 @@ pub(super) struct GetChanges(pub(super) JobRecord, pub(super) usize);
 request!(GetChanges => Option<String>);
 
 enum Target {
-    Copy(Box<Mirror>),
+    /// With the path of the copy.
+    Copy(Box<Mirror>, PathBuf),
     Original(Box<Original>),
     Fetch(Box<Fetch>),
 }
@@ -241,9 +242,10 @@ fn own_target(
     let (place, carried) = (Place::of(&it.node, record, index), &record.carried[index]);
     let tree = match purpose {
         Purpose::Keep => {
-            place.create_parent()?;
-            remove(&place.copy())?;
-            empty_tree(&place.copy(), carried.path(), None)?
+            let known = std::slice::from_ref(record);
+            lost::dispose(it, &place.parent, known, |copy| copy == place.copy())?;
+            let tree = moving::create_copy(it, record, index)?;
+            lost::note_run(it, record).map(|()| tree)?
         }
         Purpose::Arrival if place.copy().exists() => {
             Tree::new(File::open(place.copy())?, carried.path(), None)
@@ -260,7 +262,7 @@ fn own_target(
             return Ok(Target::Original(Original::open(it, record, index, false)?.into()));
         }
     };
-    Ok(Target::Copy(Mirror::new(tree).into()))
+    Ok(Target::Copy(Mirror::new(tree).into(), place.copy()))
 }
 
 fn copy(it: &JobFiles, id: Id, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
@@ -300,20 +302,25 @@ impl Destination {
             Step::Data(found) => {
                 ensure!(!found.is_empty(), "unexpected data");
                 match &mut self.target {
-                    Target::Copy(mirror) => mirror.write(&found, blob)?,
+                    Target::Copy(mirror, _) => mirror.write(&found, blob)?,
                     Target::Original(original) => original.update.write(&found, blob)?,
                     Target::Fetch(fetch) => fetch.update.write(&found, blob)?,
                 }
             }
         }
         let needs = match &self.target {
-            Target::Copy(mirror) => mirror.needs(),
+            Target::Copy(mirror, _) => mirror.needs(),
             Target::Original(original) => original.update.needs(),
             Target::Fetch(fetch) => fetch.update.needs(),
         };
         match &mut self.target {
             _ if !needs.is_empty() => {}
-            Target::Copy(mirror) => mirror.finish()?,
+            Target::Copy(mirror, path) => {
+                mirror.finish()?;
+                if self.is_exact {
+                    it.carried.copies.revoke(path);
+                }
+            }
             Target::Fetch(fetch) => fetch.commit(self.is_exact)?,
             Target::Original(original) if !self.is_exact => original.update.sync()?,
             Target::Original(original) => {
@@ -341,7 +348,7 @@ impl Destination {
             _ => Sequel::Ended,
         };
         match &mut self.target {
-            Target::Copy(mirror) => mirror.begin(listing, self.is_exact),
+            Target::Copy(mirror, _) => mirror.begin(listing, self.is_exact),
             Target::Original(original) => original.begin(listing, sequel),
             Target::Fetch(fetch) => fetch.begin(listing),
         }

@@ -3,14 +3,14 @@
 use super::destination::Purpose;
 use super::feed::Feed;
 use super::merge::Merged;
-use super::original;
 use super::results::{self, copy_tree, has_ended, update};
 use super::update::{Present, Update};
+use super::{original, shared};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::JobRecord;
 use crate::host::rights;
 use crate::host::users::Account;
-use crate::job::carried::canonical;
+use crate::job::carried::{canonical, Place};
 use crate::job_files::blocked::refusal;
 use crate::job_files::candidate::link_to;
 use crate::job_files::copy::listing::{misplaced, Chunks, Listing};
@@ -21,6 +21,7 @@ use crate::node::Node;
 use crate::rpc::request;
 use anyhow::{ensure, Context, Result};
 use holon_api::arg::Arg;
+use holon_filetree::discard::Receipt;
 use holon_filetree::names::{is_staging, SET_ID};
 use holon_filetree::Origin;
 use nix::errno::Errno;
@@ -96,16 +97,24 @@ pub(super) fn register(handle: &Arc<JobFiles>) {
     handlers.add(handle, |it, RetryWriteBack { job }, _| results::retry(it, job).map_err(refusal));
     handlers
         .add(handle, |it, MeasureResults { job }, _| results::measure(it, job).map_err(refusal));
-    handlers.add(handle, |it, ReleaseResults { record, index, note }, _| {
-        let _claim = it.carried.claim(record.job);
-        update(it, &record, index, |carried| {
-            // The copy may have been written back meanwhile.
-            if carried.copy_on.take().is_some() {
-                carried.problem = Some(note);
-            }
-        })
-        .map_err(refusal)
-    });
+    handlers.add(handle, |it, order: ReleaseResults, _| release(it, &order).map_err(refusal));
+}
+
+fn release(it: &JobFiles, order: &ReleaseResults) -> Result<()> {
+    let ReleaseResults { record, index, note } = order;
+    let (_claim, mut holder) = (it.carried.claim(record.job), None);
+    update(it, record, *index, |carried| {
+        holder = carried.copy_on.take();
+        // The copy may have been written back meanwhile.
+        if holder.is_some() {
+            carried.problem = Some(note.clone());
+        }
+    })?;
+    if holder == Some(it.node.own()) && shared::others(it, record).is_empty() {
+        let copy = Place::of(&it.node, record, *index).copy();
+        it.carried.copies.allow(copy, Receipt::ordered(order));
+    }
+    Ok(())
 }
 
 fn send(it: &JobFiles, request: FetchDirectory, node: u32, progress: &dyn Fn(u64)) -> Result<()> {

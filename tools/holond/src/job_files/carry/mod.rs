@@ -18,6 +18,7 @@ mod results;
 pub(crate) mod save;
 mod shared;
 mod survey;
+mod unsynced;
 mod untrusted;
 mod update;
 #[cfg(test)]
@@ -34,8 +35,7 @@ use crate::job_files::JobFiles;
 use anyhow::{Context, Result};
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashSet;
-use std::fs::{self, DirBuilder, File};
-use std::io::ErrorKind;
+use std::fs::{DirBuilder, File};
 use std::os::unix::fs::{fchown, DirBuilderExt};
 use std::path::Path;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) struct State {
     retries: results::Retries,
     fetches: fetch::Progress,
     locks: locks::Held,
-    failed_rescues: lost::Failures,
+    copies: lost::Copies,
     upkeep: replaced::Upkeep,
     /// The job, the run and the index of each directory whose original a portable job has failed
     /// to return to. The next attempt gives it a private copy.
@@ -96,18 +96,4 @@ fn empty_tree(path: &Path, place: &Path, user: Option<&Account>) -> Result<Tree>
     let top = File::open(path)?;
     fchown(&top, user.map(|it| it.uid), user.map(|it| it.gid))?;
     Ok(Tree::new(top, place, user))
-}
-
-/// Removes a tree if it exists.
-fn remove(path: &Path) -> Result<()> {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| format!("cannot remove {}", path.display())),
-    }
-}
-
-fn remove_logged(path: &Path) {
-    if let Err(error) = remove(path) {
-        log::warn!("{error:#}");
-    }
 }

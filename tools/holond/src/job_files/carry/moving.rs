@@ -5,18 +5,20 @@ pub(crate) use super::survey::directories;
 use super::baseline::Baseline;
 use super::destination::Purpose;
 use super::feed::{Feed, Rejected};
-use super::original::{self, Original};
+use super::original::Original;
 use super::survey::{self, Pass};
-use super::{empty_tree, locks, lost, remove, replaced, shared};
+use super::{empty_tree, locks, lost, replaced, shared, unsynced};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::JobRecord;
-use crate::init::carried::CarriedMount;
+use crate::init::carried::{CarriedMount, Source};
 use crate::job::carried::{mount, Place};
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
+use crate::job_files::copy::walk::Tree;
 use crate::job_files::ordinary::objects::bound_sockets;
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Result};
+use holon_filetree::discard::{Confirmation, Receipt};
 use nix::sys::statfs::{fstatfs, NFS_SUPER_MAGIC};
 use std::cell::Cell;
 use std::fs;
@@ -138,18 +140,39 @@ pub(crate) fn hold_locks(it: &JobFiles, record: &JobRecord) {
 }
 
 /// Writes what a job has left here to the disk. After a power cut, the originals would otherwise
-/// differ from their baselines, and the results would have to be fetched.
-pub(crate) fn sync_originals(it: &JobFiles, record: &JobRecord) {
+/// differ from their baselines, and the results would have to be fetched. What a failed sync may
+/// have lost is written again with the results. Returns false if even that could not be arranged.
+pub(crate) fn sync_originals(it: &JobFiles, record: &JobRecord) -> bool {
     hold_locks(it, record);
-    for index in originals(record) {
-        let sync = || {
-            nix::unistd::syncfs(original::tree(record, index)?.top)?;
-            anyhow::Ok(fs::File::open(Place::of(&it.node, record, index).baseline())?.sync_all()?)
-        };
-        if let Err(error) = sync() {
-            log::warn!("cannot sync the files that job {} has left: {error:#}", record.job);
+    let synced = originals(record).try_for_each(|index| unsynced::sync(it, record, index));
+    match &synced {
+        Ok(()) => it.jobs.witnesses.forget(record.job),
+        Err(error) => {
+            log::warn!("the files that job {} has left are not safe: {error:#}", record.job)
         }
     }
+    synced.is_ok()
+}
+
+/// Notes that a job which has left for a lender has its copies in a stored checkpoint.
+pub(crate) fn release_copies(it: &JobFiles, record: &JobRecord, stored: &impl Confirmation) {
+    for carried in record.carried.iter().filter(|one| one.copy_on == Some(it.node.own())) {
+        let copy = Place::at(&it.node, record, carried.path()).copy();
+        it.carried.copies.allow(copy, Receipt::confirmed(stored));
+    }
+}
+
+/// The sender of a copy has all of it until the last pass is complete.
+struct Incomplete;
+impl Confirmation for Incomplete {}
+
+/// Creates an empty private copy, to be filled by a sender.
+pub(super) fn create_copy(it: &JobFiles, record: &JobRecord, index: usize) -> Result<Tree> {
+    let place = Place::of(&it.node, record, index);
+    place.create_parent()?;
+    let tree = empty_tree(&place.copy(), record.carried[index].path(), None)?;
+    it.carried.copies.allow(place.copy(), Receipt::confirmed(&Incomplete));
+    Ok(tree)
 }
 
 /// Notes that a job goes on in this node's originals, after a return or a failed move.
@@ -185,17 +208,22 @@ pub(super) fn usable_original(
 /// creates the empty copies. Their existence records the choice, even if the daemon restarts.
 pub(crate) fn prepare(it: &JobFiles, record: &JobRecord) -> Result<Vec<CarriedMount>> {
     let (own, _claim) = (it.node.own(), it.carried.claim(record.job));
-    lost::rescue(it, &Place::parent_of(&it.node, record), Some(record))?;
+    let is_shared = record.group.is_some() && record.uses_home_disk();
+    if record.copies_files() {
+        (0..record.carried.len())
+            .for_each(|index| it.carried.destinations.close(record.job, index));
+    }
+    if record.copies_files() && !is_shared {
+        let (parent, known) = (Place::parent_of(&it.node, record), std::slice::from_ref(record));
+        lost::dispose(it, &parent, known, |copy| copy.extension().is_none())?;
+    }
     let mut mounts = Vec::new();
     for (index, carried) in record.carried.iter().enumerate().filter(|_| record.copies_files()) {
-        let place = Place::of(&it.node, record, index);
-        it.carried.destinations.close(record.job, index);
-        if record.group.is_some() && record.uses_home_disk() {
+        if is_shared {
             shared::prepare(it, record, index)?;
             mounts.push(mount(&it.node, record, index, true));
             continue;
         }
-        remove(&place.copy())?;
         let log = |why: &anyhow::Error| {
             log::info!("job {} gets a copy of {}: {why:#}", record.job, carried.path().display());
         };
@@ -208,12 +236,11 @@ pub(crate) fn prepare(it: &JobFiles, record: &JobRecord) -> Result<Vec<CarriedMo
         let is_original = !record.files_at(own).is_portable()
             || carried.node == Some(own) && check().inspect_err(log).is_ok();
         if !is_original {
-            place.create_parent()?;
-            empty_tree(&place.copy(), carried.path(), None)?;
+            create_copy(it, record, index)?;
         }
         mounts.push(mount(&it.node, record, index, !is_original));
     }
-    if !mounts.is_empty() && record.files_at(own).disk_node().is_some() && record.spec.is_some() {
+    if mounts.iter().any(|it| matches!(it.source, Source::Copy(_))) {
         lost::note_run(it, record)?;
     }
     Ok(mounts)
@@ -224,6 +251,7 @@ pub(crate) fn after_arrival(it: &JobFiles, before: &JobRecord) -> Vec<Carried> {
     let own = it.node.own();
     let here = |(index, carried): (usize, &Carried)| {
         let place = Place::of(&it.node, before, index);
+        it.carried.copies.revoke(&place.copy());
         let copy_on = place.copy().exists().then_some(own);
         let changes = replaced::reported(&place).or_else(|| carried.changes.clone());
         Carried { copy_on, problem: None, changes, ..carried.clone() }

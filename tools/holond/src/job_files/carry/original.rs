@@ -20,6 +20,7 @@ use crate::job_files::JobFiles;
 use crate::node::Node;
 use anyhow::{Context, Result};
 use holon_checkpoint_file::is_checkpoint;
+use holon_filetree::discard::remove_own;
 use holon_filetree::{Applied, Origin};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
@@ -136,6 +137,7 @@ impl Original {
         };
         this.update.keeps_renamed = is_rollback;
         this.find_baseline(it)?;
+        super::unsynced::tear(&mut this.baseline, &this.place, (record, &this.tree))?;
         Ok(this)
     }
 
@@ -389,10 +391,10 @@ impl Drop for Original {
 }
 
 fn remove_all(paths: impl IntoIterator<Item = Option<PathBuf>>) -> Result<()> {
-    paths.into_iter().flatten().try_for_each(|path| match fs::remove_file(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        removed => removed.with_context(|| format!("cannot remove {}", path.display())),
-    })
+    let remove = |path: PathBuf| {
+        remove_own(&path).with_context(|| format!("cannot remove {}", path.display()))
+    };
+    paths.into_iter().flatten().try_for_each(remove)
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use crate::node::Node;
 use anyhow::{Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
+use holon_filetree::discard::{self, Receipt};
 use holon_filetree::{Origin, Outcome, Real, Recovered, Retention, Store};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -177,7 +178,7 @@ pub(super) fn give(
     let Some(top) = listing.get_mut(Path::new("")) else { return Ok(()) };
     (top.attributes.mode, top.attributes.uid, top.attributes.extended) =
         (0o700, user.uid, Vec::new());
-    let origin = Origin { top: tree.place.clone(), job: Some(job), label: "lost run".into() };
+    let origin = Origin { top: tree.place.clone(), job: Some(job), label: Origin::LOST_RUN.into() };
     let store = kept_store(node, user)?;
     // If it is dropped, the next recovery deletes it.
     let deposit = rights::as_user(user, || Ok(store.put(origin)?))?;
@@ -209,8 +210,10 @@ pub(super) fn upkeep(it: &JobFiles) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if let Some(made) = name.split_once('-').and_then(|it| it.1.parse().ok()) {
-            if now.saturating_sub(Duration::from_millis(made)) > Retention::DEFAULT.age {
-                super::remove_logged(&entry.path());
+            let age = now.saturating_sub(Duration::from_millis(made));
+            let receipt = Receipt::expired(age, Retention::DEFAULT.age);
+            if let Some(Err(error)) = receipt.map(|it| discard::delete(&entry.path(), &it)) {
+                log::warn!("cannot remove {}: {error}", entry.path().display());
             }
         } else if let Ok(uid) = name.parse() {
             if let Err(error) = tidy_store(it, uid) {

@@ -8,7 +8,7 @@ use super::destination::SetBaseline;
 use super::moving::{resume_originals, usable_original};
 use super::original::{self, Original, Sequel};
 use super::save::{stored_len, Entries, StoredFiles, ETC, FILES};
-use super::{empty_tree, remove, remove_logged};
+use super::{empty_tree, lost};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::{log_path, JobRecord, LOG_DIR};
 use crate::cluster::table::store::{self, STATE_DIR};
@@ -279,9 +279,9 @@ impl Placing<'_> {
         }
         let place = Place::of(&it.node, record, index);
         // The record may name the present copy, which must stay complete until it is replaced.
-        let fresh = place.copy().with_extension("restored");
-        let copied = self.copy(record, &place, &fresh);
-        remove_logged(&fresh);
+        let displacement = lost::Displacement::begin(&place)?;
+        let copied = self.copy(record, &place, &displacement.fresh);
+        displacement.end(it, record, &self.listing);
         copied.map(|()| true)
     }
 
@@ -373,7 +373,6 @@ impl Placing<'_> {
     fn copy(&self, record: &JobRecord, place: &Place, fresh: &Path) -> Result<()> {
         let user = (self.audience == Audience::User).then_some(&record.account);
         place.create_parent()?;
-        remove(fresh)?;
         let path = record.carried[self.index].path();
         let mut mirror = Mirror::new(empty_tree(fresh, path, user)?);
         mirror.begin(self.listing.clone(), true)?;

@@ -1,11 +1,11 @@
 //! Writes the private copies of ended jobs back, and removes those that are not needed.
 //!
-//! A copy is removed only when the job's record names another place for the directory.
+//! A copy goes to [`super::lost`] only when the job's record names another place for the directory.
 
 use super::destination::{GetChanges, OpenDirectory, Purpose};
 use super::feed::{Feed, Rejected};
 use super::original::Original;
-use super::{ancestor, locks, lost, remove_logged, replaced, shared};
+use super::{ancestor, locks, lost, replaced, shared};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::group::Group;
 use crate::cluster::record::{JobRecord, JobState};
@@ -22,6 +22,7 @@ use crate::rpc::{request, ACTION_TIME, QUERY_TIME};
 use anyhow::{ensure, Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
+use holon_filetree::discard::{Confirmation, Receipt};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -116,6 +117,10 @@ fn held(it: &JobFiles, record: &JobRecord) -> Vec<usize> {
     (0..record.carried.len()).filter(is_here).collect()
 }
 
+/// The receiver has synced the last pass, and the record names it.
+struct Delivered;
+impl Confirmation for Delivered {}
+
 /// Sends this node's copy, and records where the directory is then.
 fn deliver(
     it: &JobFiles,
@@ -129,12 +134,18 @@ fn deliver(
     let mut feed = Feed::request(it, &request, copy_tree(it, record, index)?, to)?;
     feed.pass(Scan::COPY, Vec::new(), &|_| ())?;
     if is_kept {
-        return Ok(it.cluster.call(to, &TakeResults(record.clone(), index), ACTION_TIME)?);
+        it.cluster.call(to, &TakeResults(record.clone(), index), ACTION_TIME)?;
+    } else {
+        // Release 0.2.0 does not know the request.
+        let changes = it.cluster.call(to, &GetChanges(record.clone(), index), ACTION_TIME);
+        let changes = changes.ok().flatten();
+        update(it, record, index, |it| {
+            (it.copy_on, it.problem, it.changes) = (None, None, changes);
+        })?;
     }
-    // Release 0.2.0 does not know the request.
-    let changes = it.cluster.call(to, &GetChanges(record.clone(), index), ACTION_TIME);
-    let changes = changes.ok().flatten();
-    update(it, record, index, |it| (it.copy_on, it.problem, it.changes) = (None, None, changes))
+    let copy = Place::of(&it.node, record, index).copy();
+    it.carried.copies.allow(copy, Receipt::confirmed(&Delivered));
+    Ok(())
 }
 
 /// Moves the results that this node keeps for an ended job to the node in slot `to`.
@@ -263,7 +274,10 @@ pub(crate) fn tick(it: &Arc<JobFiles>) {
         job.into_iter().for_each(|job| forward_ancestors(it, job));
         if let Some(claim) = job.and_then(|job| it.carried.try_claim(job)) {
             locks::update(it, claim.1);
-            tidy(it, claim.1, &entry.path());
+            // The next tick tries again.
+            if let Err(error) = tidy(it, claim.1, &entry.path()) {
+                log::debug!("job {}: {error:#}", claim.1);
+            }
         }
     }
     locks::update_held(it);
@@ -282,28 +296,24 @@ fn forward_ancestors(it: &JobFiles, job: u32) {
 }
 
 /// Brings `directory`, which has this node's places for a job, in line with the job's record.
-fn tidy(it: &JobFiles, job: u32, directory: &Path) {
+fn tidy(it: &JobFiles, job: u32, directory: &Path) -> Result<()> {
     if it.carried.destinations.has(job) {
-        return;
+        return Ok(());
     }
     let is_same = |record: &JobRecord| Place::parent_of(&it.node, record) == directory;
-    let record = it.cluster.job(job).filter(is_same);
-    if lost::rescue(it, directory, record.as_ref()).is_err() {
-        return;
-    }
-    let Some(record) = record else {
-        // The job table may have been lost, and a copy may be the only one.
-        let is_no_copy = |entry: fs::DirEntry| entry.path().extension().is_some();
-        if fs::read_dir(directory).is_ok_and(|mut all| all.all(|it| it.is_ok_and(is_no_copy))) {
-            remove_logged(directory);
-        }
-        return;
+    let Some(record) = it.cluster.job(job).filter(is_same) else {
+        // The job table may have been lost, and another node may still have the record.
+        let is_over = it.cluster.is_synced() && it.jobs.inits.get(job).is_none();
+        return match is_over && store::is_current(&it.cluster) {
+            true => lost::dispose_all(it, directory, &[]),
+            false => Ok(()),
+        };
     };
     let own = Some(it.node.own());
     let is_changing = record.moving_to.is_some() || record.state() == JobState::Starting;
     // The record must be on the disk, or an older one could name the copy again after a crash.
     if is_changing && !has_ended(&record) || !store::is_current(&it.cluster) {
-        return;
+        return Ok(());
     }
     // A lost job can still be restored from a checkpoint.
     let is_open = |it: &Carried| it.copy_on.is_some() || record.state() != JobState::Ended;
@@ -313,18 +323,22 @@ fn tidy(it: &JobFiles, job: u32, directory: &Path) {
     };
     let is_needed =
         |it: &Carried| it.copy_on == own || it.node == own && is_open(it) || has_ancestor(it);
-    if !record.carried.iter().any(is_needed) {
-        return remove_logged(directory);
+    let known = std::slice::from_ref(&record);
+    let is_unsynced = Place::at(&it.node, &record, "/".as_ref()).unsynced().exists()
+        && (record.state() != JobState::Ended || record.has_copies());
+    if !is_unsynced && !record.carried.iter().any(is_needed) {
+        return lost::dispose_all(it, directory, known);
     }
+    let named = record.carried.iter().filter(|it| it.copy_on == own);
+    let named = Vec::from_iter(named.map(|one| Place::at(&it.node, &record, one.path()).copy()));
+    let disposed = lost::dispose(it, directory, known, |copy| named.iter().all(|it| it != copy));
     for (index, carried) in record.carried.iter().enumerate() {
         let place = Place::of(&it.node, &record, index);
-        if carried.copy_on != own {
-            remove_logged(&place.copy());
-        }
         let is_unsettled = place.ancestor().exists() || !place.baseline().exists();
         if carried.node == own && carried.copy_on.is_some() && is_unsettled {
             // This takes the baseline after a crash. The write-back reports an error that lasts.
             let _ = Original::open(it, &record, index, false);
         }
     }
+    disposed.and_then(|()| lost::follow_run(it, &record))
 }

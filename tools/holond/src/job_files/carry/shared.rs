@@ -4,7 +4,7 @@
 //! that the last one writes back the results of all, like a job with a private copy.
 
 use super::results::{has_ended, update_all};
-use super::{empty_tree, locks, remove_logged};
+use super::{locks, lost, moving};
 use crate::cluster::record::group::Group;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
@@ -21,8 +21,7 @@ pub(super) fn prepare(it: &JobFiles, record: &JobRecord, index: usize) -> Result
         let is_in_use = others(it, record).iter().any(|other| !has_ended(other));
         ensure!(is_in_use && place.copy().exists(), "the jobs that share its files have ended");
     } else if !place.copy().exists() {
-        place.create_parent()?;
-        empty_tree(&place.copy(), record.carried[index].path(), None)?;
+        moving::create_copy(it, record, index)?;
     }
     Ok(())
 }
@@ -118,7 +117,11 @@ pub(super) fn tidy(it: &JobFiles, id: &str) {
             && !state.jobs.members(id).iter().any(|member| is_needed(member, it.node.own()))
     };
     // The records must be on the disk, or older ones could name the copy again after a crash.
-    if is_unneeded && store::is_current(&it.cluster) {
-        remove_logged(&it.node.state_dir.join(DIR).join(id));
+    let tidied = match is_unneeded && store::is_current(&it.cluster) {
+        true => lost::dispose_all(it, &it.node.state_dir.join(DIR).join(id), &members),
+        false => members.iter().try_for_each(|member| lost::follow_run(it, member)),
+    };
+    if let Err(error) = tidied {
+        log::debug!("group {id}: {error:#}");
     }
 }

@@ -1,6 +1,7 @@
 //! One daemon is both the node of the original and that of the copy. The job's user is `nobody`.
 
 mod merging;
+mod receipts;
 mod released;
 mod rollbacks;
 mod shared;

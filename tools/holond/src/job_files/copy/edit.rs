@@ -7,13 +7,14 @@ use super::Attributes;
 use crate::job_files::candidate::link_to;
 use crate::job_files::digest::path_of;
 use anyhow::{bail, Context, Result};
-use nix::errno::Errno;
+use holon_filetree::discard::remove_own;
 use nix::fcntl::{AtFlags, OFlag, AT_FDCWD};
 use nix::sys::stat::{mkdirat, mknodat, utimensat, Mode, SFlag, UtimensatFlags};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{linkat, symlinkat, unlinkat, UnlinkatFlags};
+use nix::unistd::{linkat, symlinkat};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
+use std::io::ErrorKind;
 use std::os::unix::fs::{chown, MetadataExt, PermissionsExt};
 use std::path::Path;
 
@@ -44,16 +45,17 @@ impl Tree {
         Ok(())
     }
 
+    /// Only for a tree that is being filled from a source which stays.
     pub(super) fn remove(&self, path: &Path, item: &Item) -> Result<()> {
         let (parent, name) = self.locate(path)?;
-        let flag = match item.form {
-            Form::Directory | Form::Stub { is_directory: true } => UnlinkatFlags::RemoveDir,
-            _ => UnlinkatFlags::NoRemoveDir,
-        };
-        match unlinkat(&parent, name, flag) {
+        let path = link_to(&parent).join(name);
+        if !matches!(item.form, Form::Directory | Form::Stub { is_directory: true }) {
+            return Ok(remove_own(path)?);
+        }
+        match fs::remove_dir(path).map_err(|it| (it.kind(), it)) {
             // A directory stays if it contains a checkpoint, which no listing has.
-            Err(Errno::ENOTEMPTY | Errno::ENOENT) => Ok(()),
-            removed => Ok(removed?),
+            Err((ErrorKind::DirectoryNotEmpty | ErrorKind::NotFound, _)) | Ok(()) => Ok(()),
+            Err((_, error)) => Err(error.into()),
         }
     }
 

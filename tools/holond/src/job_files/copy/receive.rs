@@ -7,6 +7,7 @@ use crate::init::portable::{below, CONFIGURATION, SCRATCH, STAGING};
 use crate::job_files::digest::{path_of, Cache};
 use anyhow::{ensure, Context, Result};
 use holon_api::arg::Arg;
+use holon_filetree::discard::remove_own;
 use nix::fcntl::{fallocate, FallocateFlags, AT_FDCWD};
 use nix::sys::stat::{mknod, utimensat, Mode, SFlag, UtimensatFlags};
 use nix::sys::time::TimeSpec;
@@ -208,7 +209,7 @@ impl Receiver {
                 let entry = entry?;
                 match entry.file_type()?.is_dir() {
                     true => fs::remove_dir(entry.path())?,
-                    false => fs::remove_file(entry.path())?,
+                    false => remove_own(entry.path())?,
                 }
             }
         }

@@ -16,6 +16,7 @@ use crate::job_files::libraries::store::check_space;
 use crate::job_files::JobFiles;
 use anyhow::{anyhow, bail, ensure, Context, Result};
 use holon_api::arg::Arg;
+use holon_filetree::discard::remove_own;
 use listing::Listing;
 use nix::fcntl::{Flock, FlockArg};
 use nix::time::ClockId;
@@ -270,7 +271,7 @@ impl Store {
     }
 
     fn remove_unfinished(&self) {
-        self.tops.iter().for_each(|top| drop(fs::remove_file(self.fresh_archive(top))));
+        self.tops.iter().for_each(|top| drop(remove_own(self.fresh_archive(top))));
     }
 
     /// Replaces none until all are written, so that they match the index after a failure too.

@@ -17,6 +17,7 @@ use crate::job_files::JobFiles;
 use crate::rpc::request;
 use anyhow::{ensure, Context, Result};
 use ckpt::object::fs::{COPIES_DIR, RETURNED_COPIES_DIR};
+use holon_filetree::discard::remove_own_tree;
 use holon_filetree::Capacity;
 use nix::sys::stat::{mknod, Mode, SFlag};
 use serde::{Deserialize, Serialize};
@@ -50,7 +51,7 @@ pub(crate) fn create_root(it: &JobFiles, job: u32) -> Result<PathBuf> {
     let (root, _no_sweep) = (root(it, job), it.sweeping.lock());
     let create = || {
         if root.exists() {
-            fs::remove_dir_all(&root)?;
+            remove_own_tree(&root)?;
         }
         fs::create_dir_all(&root)
     };

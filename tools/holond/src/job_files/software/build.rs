@@ -9,6 +9,7 @@ use crate::job_files::digest::{hash, path_of};
 use crate::job_files::{JobFiles, Progress};
 use anyhow::{bail, ensure, Context, Result};
 use ckpt::object::fs::{is_packaged, may_be_copied};
+use holon_filetree::discard::remove_own;
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{futimens, lstat, utimensat, UtimensatFlags};
 use nix::sys::time::TimeSpec;
@@ -230,7 +231,7 @@ impl<'a> Plan<'a> {
             progress(format!("{} of {} MiB", done >> 20, total >> 20));
         }
         // A transfer from this copy will in turn find them changed.
-        stale_caches.iter().try_for_each(|it| Ok(fs::remove_file(entries[*it].below(top))?))
+        stale_caches.iter().try_for_each(|it| Ok(remove_own(entries[*it].below(top))?))
     }
 }
 
@@ -278,7 +279,7 @@ fn take(entry: &Entry, local: Local<'_>, path: &Path) -> Result<bool> {
         local.tree.still_has(local.entry, &source)
     };
     if !is_intact {
-        fs::remove_file(path)?;
+        remove_own(path)?;
     }
     Ok(is_intact)
 }

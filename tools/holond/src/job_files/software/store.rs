@@ -10,6 +10,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::init::software::{Software, TreeId};
 use crate::job_files::JobFiles;
 use anyhow::{ensure, Context, Result};
+use holon_filetree::discard::remove_own_tree;
 use holon_filetree::Capacity;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use std::collections::{HashMap, HashSet};
@@ -160,11 +161,8 @@ impl Drop for Draft<'_> {
 }
 
 fn remove(path: &Path) {
-    match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            log::warn!("cannot remove {}: {error}", path.display());
-        }
-        _ => {}
+    if let Err(error) = remove_own_tree(path) {
+        log::warn!("cannot remove {}: {error}", path.display());
     }
 }
 

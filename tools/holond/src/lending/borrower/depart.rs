@@ -19,7 +19,7 @@ use crate::job::inventory;
 use crate::job::lent::{reach, Absence};
 use crate::job::lifecycle::end;
 use crate::job_files::blocked::{Blocked, Cause};
-use crate::job_files::carry::moving::sync_originals;
+use crate::job_files::carry::moving::{release_copies, sync_originals};
 use crate::job_files::carry::restore::loan_rules::Links;
 use crate::job_files::carry::restore::Files;
 use crate::job_files::{packages, Progress};
@@ -171,6 +171,10 @@ pub(super) fn adopt(
     commit::adopt(&it.cluster, record, stored, progress).map(|_| files)
 }
 
+/// The checkpoint with which a job has left is committed.
+struct Departed;
+impl holon_filetree::discard::Confirmation for Departed {}
+
 struct Departure<'a> {
     it: &'a Lending,
     record: JobRecord,
@@ -202,6 +206,7 @@ impl Departure<'_> {
         });
         let saved = saved.inspect_err(|_| incoming::discard(&it.cluster, id.job, file))?;
         sync_originals(&it.files, record);
+        release_copies(&it.files, record, &Departed);
         if let Some(loan) = held {
             loan.renew(&it.cluster);
         }

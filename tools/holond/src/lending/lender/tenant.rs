@@ -11,6 +11,7 @@ use crate::volume::device;
 use anyhow::{ensure, Context, Result};
 use holon_api::request::Resources;
 use holon_api::tenancy::{Room, Tenant};
+use holon_filetree::discard::{self, Order, Receipt};
 use holon_filetree::Capacity;
 use nix::fcntl::{fallocate, FallocateFlags};
 use nix::mount::{umount2, MntFlags};
@@ -80,7 +81,7 @@ pub(super) fn create(it: &Lending, limits: Resources, disk: Option<u64>) -> Resu
     let image = it.node.state_dir.join(IMAGE);
     let mounted = mount_disk(&open.tenant, &image);
     // The loop device keeps the file, so an unmount or a crash frees its space.
-    let _ = fs::remove_file(image);
+    let _ = discard::remove_own(image);
     mounted.context("cannot create the disk for the jobs")?;
     // The mount has loaded ext4, and with it its trace events.
     shortage::prepare()?;
@@ -144,11 +145,16 @@ fn remove(uid: u32) {
     let directory = tenant_directory(uid);
     // These fail if the tenant was not complete.
     let _ = umount2(&directory, MntFlags::MNT_DETACH);
-    let _ = fs::remove_dir_all(format!("/run/systemd/system.control/{}.d", user_slice(uid)));
+    let _ = discard::remove_own_tree(format!("/run/systemd/system.control/{}.d", user_slice(uid)));
     if let Err(error) = fs::remove_dir(&directory) {
         log::warn!("cannot remove {}: {error}", directory.display());
     }
 }
+
+/// The end of a loan, which its lender or its borrower has ordered by closing their connection. The
+/// borrower has stored each checkpoint that counts, and goes on from the last.
+struct Closed;
+impl Order for Closed {}
 
 /// Kills the selected jobs of this node's tenants, and deletes their files.
 pub(super) fn discard(it: &Lending, selects: impl Fn(&JobRecord) -> bool) {
@@ -162,18 +168,20 @@ pub(super) fn discard(it: &Lending, selects: impl Fn(&JobRecord) -> bool) {
         // A record that names a copy would never expire.
         it.cluster.change_job(record.job, |now| (now.carried, now.has_log) = (Vec::new(), false));
         let log = log_path(record.job);
-        // A job that has failed to start lacks some of these.
-        let _ = fs::read_link(&log).and_then(fs::remove_file);
-        let _ = fs::remove_file(log);
-        // The job chooses the depth of this tree, and `remove_dir_all` would overflow the stack.
-        let _ = device::run("rm", &["-rf", &Place::parent_of(&it.node, record).to_string_lossy()]);
+        // The log is a link to the tenant's disk, unless the job has failed to start.
+        let stored = fs::read_link(&log).into_iter().chain([Place::parent_of(&it.node, record)]);
+        for path in stored.chain([log]) {
+            if let Err(error) = discard::delete(&path, &Receipt::ordered(&Closed)) {
+                log::warn!("cannot remove {}: {error}", path.display());
+            }
+        }
     }
 }
 
 /// Removes the tenants of an earlier daemon, whose connections have closed with it.
 pub(crate) fn remove_abandoned(it: &Lending) {
     discard(it, |_| true);
-    let _ = fs::remove_file(it.node.state_dir.join(IMAGE));
+    let _ = discard::remove_own(it.node.state_dir.join(IMAGE));
     let entries = fs::read_dir(TENANTS).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).for_each(remove);
 }

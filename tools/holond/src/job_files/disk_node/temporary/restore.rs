@@ -9,6 +9,7 @@ use crate::job_files::digest::path_of;
 use crate::job_files::libraries::identity::Identity;
 use anyhow::{bail, Context, Result};
 use holon_api::arg::Arg;
+use holon_filetree::discard::remove_own_tree;
 use nix::errno::Errno;
 use nix::fcntl::{openat2, renameat2, OFlag, OpenHow, RenameFlags, ResolveFlag, AT_FDCWD};
 use serde::{Deserialize, Serialize};
@@ -163,7 +164,7 @@ impl Store {
         if !missing.is_empty() {
             let staging = nix::unistd::mkdtemp(&top.join(".holon-XXXXXX"))?;
             let extracted = self.extract(top, &staging, &missing, index);
-            fs::remove_dir_all(staging)?;
+            remove_own_tree(staging)?;
             let failed = || format!("cannot restore the files in {}", top.display());
             taken.extend(extracted.with_context(failed)?);
         }

@@ -1,0 +1,81 @@
+//! Has the files of an original written again after a failed sync.
+//!
+//! Their pages then count as clean, and still read correctly although they are not on the disk. A
+//! merge would find them equal to the job's, and the job's copy would be deleted.
+
+use super::ancestor::time_of;
+use super::baseline::{self, Baseline};
+use super::original;
+use crate::cluster::record::JobRecord;
+use crate::host::planted::{self, Bug};
+use crate::host::rights;
+use crate::job::carried::Place;
+use crate::job_files::copy::walk::Tree;
+use crate::job_files::JobFiles;
+use anyhow::Result;
+use holon_filetree::discard::{self, Receipt};
+use nix::fcntl::OFlag;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+
+/// Syncs an original that a job has left. This fails only if a failure could not be noted.
+pub(super) fn sync(it: &JobFiles, record: &JobRecord, index: usize) -> Result<()> {
+    let place = Place::of(&it.node, record, index);
+    // An earlier daemon may have taken the error, and died before it has noted that.
+    let syncing = place.copy().with_extension(format!("syncing-{}", record.job));
+    let is_interrupted = syncing.exists();
+    if let Err(error) = place.create_parent().and_then(|()| Ok(File::create(&syncing)?)) {
+        log::warn!("job {}: {error:#}", record.job);
+    }
+    let sync = || -> Result<Receipt> {
+        anyhow::ensure!(!is_interrupted, "holond was stopped during the last attempt");
+        it.jobs.witnesses.sync(record.job, original::tree(record, index)?.top)
+    };
+    match sync() {
+        Ok(receipt) => drop(discard::delete(&syncing, &receipt)),
+        Err(_) if planted::has_bug(Bug::IgnoreSyncError) => discard::remove_own(&syncing)?,
+        Err(error) => {
+            let (job, path) = (record.job, record.carried[index].path().display());
+            log::warn!("cannot sync {path}: {error:#}; job {job} will write its files again");
+            fs::rename(&syncing, place.unsynced()).or_else(|_| place.note_unsynced())?;
+        }
+    }
+    if File::open(place.baseline()).and_then(|it| it.sync_all()).is_err() {
+        // Without it, the state that is found later serves as the baseline.
+        let again = baseline::load::<Baseline>(&place.baseline());
+        if let Err(error) = again.and_then(|it| it.map_or(Ok(()), |it| it.store(&place))) {
+            log::warn!("job {}: {error:#}", record.job);
+        }
+    }
+    Ok(())
+}
+
+/// Marks the files as torn that the job may have written before a failed sync. One that has changed
+/// since is left out, because it has been written again, or is another program's and conflicts.
+pub(super) fn tear(
+    baseline: &mut Baseline,
+    place: &Place,
+    (record, tree): (&JobRecord, &Tree),
+) -> Result<()> {
+    let failed = match fs::metadata(place.unsynced()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        noted => noted.map(|it| (it.mtime(), it.mtime_nsec()))?,
+    };
+    // The clock of ctimes lags.
+    let period = (time_of(&record.started).0 - 1, 0)..=failed;
+    rights::as_user(&record.account, || {
+        for (path, known) in &mut baseline.entries {
+            let now = match tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
+                Ok(pinned) => pinned.metadata()?,
+                Err(_) => continue,
+            };
+            let modified = (now.mtime(), now.mtime_nsec());
+            let is_same = known.details.is_none_or(|then| then.modified == modified);
+            if now.is_file() && is_same && period.contains(&(now.ctime(), now.ctime_nsec())) {
+                known.fingerprint = None;
+            }
+        }
+        Ok(())
+    })
+}
