@@ -6,6 +6,7 @@ mod leftovers;
 mod licence;
 mod links;
 mod modules;
+mod removals;
 mod shims;
 mod sizes;
 mod unused;
@@ -30,6 +31,7 @@ pub fn check_files(files: &[File]) -> Vec<Offence> {
         leftovers::check(file, &mut offences);
         licence::check(file, &mut offences);
         kernel::check(file, &mut offences);
+        removals::check(file, &mut offences);
     }
     forwarded::check(files, &mut offences);
     links::check(files, &mut offences);
