@@ -217,8 +217,9 @@ fn the_home_tells_its_ticks() {
 
 #[test]
 fn a_balanced_job_returns_before_it_becomes_unable_to() {
-    let calls: [(_, &[u64], _); 19] = [
+    let calls: [(_, &[u64], _); 20] = [
         ("setfsuid", &[], true),
+        ("prctl", &[36, 1], false),
         ("prctl", &[8, 1], true),
         ("prctl", &[38, 1], true),
         ("close_range", &[3, 9, 2], true),
