@@ -74,7 +74,7 @@ pub(crate) fn status(api: &Arc<Api>) -> Status {
     let Remarks { alarms: reported, mut notes } = reported(api, &nodes);
     notes.extend(crate::cluster::service::notes(&api.cluster));
     let volumes = crate::volume::remarks(&api.cluster);
-    notes.extend(volumes.backups.values().cloned());
+    notes.extend(volumes.notes.iter().cloned());
     Status {
         api_version: API_VERSION.into(),
         kind: "Status".into(),
@@ -168,8 +168,7 @@ fn alarms(
     alarms.extend(crate::home_move::returns::warnings(&api.cluster));
     alarms.extend(crate::cluster::nodes::vitals::warnings(&api.cluster));
     alarms.extend(crate::cluster::service::warnings(&api.cluster));
-    let backups = Vec::from_iter(volumes.backups.into_keys());
-    alarms.extend(crate::cluster::failover::siting::warnings(&api.cluster, &backups));
+    alarms.extend(crate::cluster::failover::siting::warnings(&api.cluster, &volumes.backups));
     alarms.extend(volumes.alarms);
     alarms
 }

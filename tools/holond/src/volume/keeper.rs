@@ -115,15 +115,7 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
     if is_listening && recovery::distrusts(named, resource.peer) && !cluster.is_up(resource.peer) {
         resource.disconnect()?;
     }
-    let needs_start = status.is_none_or(|it| match it.own {
-        // Its metadata may still call a failed disk up to date, so the log must know better first.
-        Data::Failed => volume.stale == Some(own) && !it.is_primary,
-        _ => {
-            cluster.is_up(resource.peer)
-                && (it.is_standalone || undated::has_strayed(cluster, named, &resource))
-        }
-    });
-    if needs_start && is_due {
+    if is_due && needs_start(cluster, named, &resource, status) {
         // Waiting for the log, as after a boot, does not count as an attempt.
         let latest = catalog::latest(cluster, &named.name)?;
         if (latest.volume.id, latest.volume.revision) != (volume.id, volume.revision) {
@@ -138,6 +130,20 @@ fn tend(cluster: &Cluster, named: &Named, history: &mut History) -> Result<()> {
         repair::give_first_stamp(cluster, named)?;
     }
     Ok(())
+}
+
+fn needs_start(
+    cluster: &Cluster,
+    named: &Named,
+    resource: &Resource<'_>,
+    status: Option<Status>,
+) -> bool {
+    let has_strayed = || undated::has_strayed(cluster, named, resource);
+    status.is_none_or(|it| match it.own {
+        // Its metadata may still call a failed disk up to date, so the log must know better first.
+        Data::Failed => named.volume.stale == Some(cluster.node.own()) && !it.is_primary,
+        _ => cluster.is_up(resource.peer) && (it.is_standalone || has_strayed()),
+    })
 }
 
 /// Disconnects the owner's stalled mirror, which a later round connects again.

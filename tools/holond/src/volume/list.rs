@@ -200,8 +200,10 @@ pub(crate) fn current_copies(cluster: &Cluster) -> Vec<(String, u32)> {
 pub(crate) struct Remarks {
     /// A line for each volume in repair, and each mirror that has lost a copy.
     pub(crate) alarms: Vec<String>,
-    /// The same for the mirrors that are being backed up, by name.
-    pub(crate) backups: BTreeMap<String, String>,
+    /// The same for the mirrors that are being backed up.
+    pub(crate) notes: Vec<String>,
+    /// The names of those.
+    pub(crate) backups: Vec<String>,
 }
 
 pub(crate) fn remarks(cluster: &Cluster) -> Remarks {
@@ -210,7 +212,10 @@ pub(crate) fn remarks(cluster: &Cluster) -> Remarks {
         let Some(problem) = problem else { continue };
         let line = |state| format!("volume {name} is {state}: {problem}");
         match state.as_str() {
-            "backup" => drop(remarks.backups.insert(name.clone(), line("being backed up"))),
+            "backup" => {
+                remarks.notes.push(line("being backed up"));
+                remarks.backups.push(name);
+            }
             "repair" => remarks.alarms.push(line("in repair")),
             state => remarks.alarms.push(line(state)),
         }
