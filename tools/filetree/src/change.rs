@@ -93,6 +93,8 @@ pub enum Problem {
     /// The directory has entries that the changes do not remove, so it stays. If something else
     /// was to take its place, that is a conflict instead.
     NotEmpty,
+    /// Another program has the file open for writing, and its writes would go to the old version.
+    InUse,
     /// The file system refuses the change with this `errno`, and a retry would not help.
     Refused(i32),
 }
@@ -102,6 +104,7 @@ impl std::fmt::Display for Problem {
         match self {
             Self::Conflict => f.write_str("has been changed by another program"),
             Self::NotEmpty => f.write_str("is a directory that still has entries"),
+            Self::InUse => f.write_str("is open for writing in another program"),
             Self::Refused(it) => {
                 write!(f, "cannot be changed: {}", io::Error::from_raw_os_error(*it))
             }

@@ -163,11 +163,13 @@ via!(
     |it| match *it {
         Problem::Conflict => 0,
         Problem::NotEmpty => 1,
+        Problem::InUse => 2,
         Problem::Refused(errno) => errno.unsigned_abs() + 2,
     },
     |it| Some(match it {
         0 => Problem::Conflict,
         1 => Problem::NotEmpty,
+        2 => Problem::InUse,
         _ => Problem::Refused(i16::try_from(it - 2).ok()?.into()),
     })
 );

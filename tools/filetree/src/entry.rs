@@ -1,14 +1,18 @@
 //! The directory of one transaction in a store, and the records in it.
 
 use crate::codec::{decode, record, Codec};
-use crate::fs::{Access, Fs, Identity, Kind, Rename, Time};
+use crate::fs::{Access, Fs, Identity, Kind, Rename, Stat, Time};
 use crate::tree::{found, is_any, Tree};
 use rustix::io::Errno;
+use std::collections::HashMap;
 use std::io::{Error, ErrorKind, Result};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 const MAGIC: &[u8] = b"holon-filetree 1\n";
+/// For `areas` and `journal`. Release 0.3.0 must refuse them, because it would take a transaction
+/// that is going back for one that has not begun, and delete what that has displaced.
+const MAGIC_2: &[u8] = b"holon-filetree 2\n";
 const RECORD_LEN_MAX: u64 = 256 << 20;
 const LOCK: &str = "lock";
 /// The tree of previous versions.
@@ -18,6 +22,13 @@ pub(crate) const INFO: &str = "info";
 pub(crate) const AREAS: &str = "areas";
 pub(crate) const JOURNAL: &str = "journal";
 pub(crate) const PROGRESS: &str = "progress";
+/// The names of `progress` while the commit is undone, and afterwards.
+pub(crate) const UNDO: &str = "undo";
+pub(crate) const UNDONE: &str = "undone";
+/// The directory of the undo log.
+pub(crate) const OLD: &str = "old";
+/// The previous versions that stay there, because they are not whole.
+pub(crate) const PARTS: &str = "parts";
 /// The number and the space of the previous versions.
 pub(crate) const SIZE: &str = "size";
 
@@ -54,7 +65,7 @@ pub(crate) fn read<F: Fs, T: Codec>(directory: &Tree<F>, name: &str) -> Result<O
     }
     let mut bytes = vec![0; stat.len as usize];
     directory.fs.read(&file, 0, &mut bytes)?;
-    let value = bytes.strip_prefix(MAGIC).and_then(decode);
+    let value = bytes.strip_prefix(MAGIC).or(bytes.strip_prefix(MAGIC_2)).and_then(decode);
     value.map(Some).ok_or_else(|| damaged(name))
 }
 
@@ -104,11 +115,27 @@ impl<F: Fs> Entry<F> {
         read(&self.directory, name)
     }
 
+    /// Whether release 0.3.0 has written the journal.
+    pub(crate) fn is_earlier(&self) -> Result<bool> {
+        let Some(file) = found(self.directory.open(JOURNAL, Access::Read))? else {
+            return Ok(false);
+        };
+        let mut start = [0; MAGIC.len()];
+        self.directory.fs.read(&file, 0, &mut start).map(|_| start == MAGIC)
+    }
+
+    /// Renames a record durably.
+    pub(crate) fn rename(&self, from: &str, to: &str) -> Result<()> {
+        let directory = &self.directory;
+        directory.fs.rename(directory.entry(from), directory.entry(to), Rename::Replace)?;
+        directory.sync()
+    }
+
     /// Replaces a record atomically and durably.
     pub(crate) fn write(&self, name: &str, value: &impl Codec) -> Result<()> {
         const TEMPORARY: &str = "record";
         let (directory, fs) = (&self.directory, &self.directory.fs);
-        let mut bytes = MAGIC.to_vec();
+        let mut bytes = if [AREAS, JOURNAL].contains(&name) { MAGIC_2 } else { MAGIC }.to_vec();
         value.put(&mut bytes);
         if bytes.len() as u64 > RECORD_LEN_MAX {
             return Err(Errno::FBIG.into());
@@ -117,8 +144,7 @@ impl<F: Fs> Entry<F> {
         let file = directory.open(TEMPORARY, Access::Create)?;
         fs.write(&file, 0, &bytes)?;
         fs.sync(&file)?;
-        fs.rename(directory.entry(TEMPORARY), directory.entry(name), Rename::Replace)?;
-        directory.sync()
+        self.rename(TEMPORARY, name)
     }
 
     /// Ends the transaction, whose areas are durably gone. Returns whether anything is kept.
@@ -129,8 +155,10 @@ impl<F: Fs> Entry<F> {
         if size.0 == 0 {
             return self.remove().map(|()| false);
         }
+        let has_parts = self.directory.stat(PARTS)?.is_some();
         for name in self.directory.fs.list(&self.directory.handle)? {
-            if ![LOCK, INFO, FILES].iter().any(|it| name == *it) {
+            let is_kept = name == OLD && has_parts;
+            if !is_kept && ![LOCK, INFO, FILES, PARTS].iter().any(|it| name == *it) {
                 self.directory.remove(name)?;
             }
         }
@@ -158,20 +186,59 @@ pub(crate) struct Version<F: Fs> {
     pub(crate) path: PathBuf,
     /// Where it is.
     pub(crate) place: (Tree<F>, PathBuf),
-    pub(crate) stat: crate::fs::Stat,
+    pub(crate) stat: Stat,
+    pub(crate) part: Option<Part>,
 }
+
+/// A previous version of which the store has only the bytes that an edit has destroyed. The others
+/// are in the edited file, for as long as that does not change.
+#[derive(Clone)]
+pub(crate) struct Part {
+    pub(crate) top: PathBuf,
+    pub(crate) path: PathBuf,
+    /// Its name in the undo log.
+    pub(crate) name: String,
+    /// It has these bytes, and all from `kept_len` on.
+    pub(crate) ranges: Vec<(u64, u64)>,
+    pub(crate) kept_len: u64,
+    /// The state in which the edit has left the file.
+    pub(crate) after: Option<Stat>,
+}
+
+record!(Part { top, path, name, ranges, kept_len, after });
 
 /// The entries other than directories below `name`.
 pub(crate) fn versions<F: Fs>(directory: &Tree<F>, name: &str) -> Result<Vec<Version<F>>> {
     let Some(root) = found(directory.directory(name))? else { return Ok(Vec::new()) };
     let mut all = root.walk("".as_ref(), false)?;
     all.retain(|(path, stat)| !stat.is_directory() && crate::journal::is_valid_path(path));
-    let version =
-        |(path, stat): (PathBuf, _)| Version { place: (root.clone(), path.clone()), path, stat };
-    Ok(all.into_iter().map(version).collect())
+    let version = |(path, stat): (PathBuf, _)| Version {
+        place: (root.clone(), path.clone()),
+        path,
+        stat,
+        part: None,
+    };
+    let mut all: Vec<_> = all.into_iter().map(version).collect();
+    if let Some(logs) = found(directory.directory(OLD))?.filter(|_| name == FILES) {
+        let parts: Vec<Part> = read(directory, PARTS)?.unwrap_or_default();
+        for part in parts.into_iter().filter(|it| crate::journal::is_valid_path(&it.path)) {
+            let (path, place) = (part.path.clone(), (logs.clone(), part.name.clone().into()));
+            let stat = logs.stat(&part.name)?.filter(|it| it.kind == Kind::File);
+            all.extend(stat.map(|stat| Version { path, place, stat, part: Some(part) }));
+        }
+    }
+    Ok(all)
+}
+
+impl<F: Fs> Version<F> {
+    /// The same for all names of an inode. Two file systems can have the same identity.
+    pub(crate) fn inode(&self) -> (Identity, Time, u64) {
+        (self.stat.identity, self.stat.changed, self.stat.len)
+    }
 }
 
 /// The number of versions, and their space.
 pub(crate) fn size_of<F: Fs>(versions: &[Version<F>]) -> (u64, u64) {
-    (versions.len() as u64, versions.iter().map(|it| it.stat.space).fold(0, u64::saturating_add))
+    let inodes: HashMap<_, _> = versions.iter().map(|it| (it.inode(), it.stat.space)).collect();
+    (versions.len() as u64, inodes.into_values().fold(0, u64::saturating_add))
 }

@@ -8,6 +8,7 @@
 //! names do. Nothing else is durable, or ordered, before a sync.
 
 mod real;
+mod writers;
 
 pub use real::Real;
 
@@ -150,6 +151,10 @@ pub enum Bug {
     IgnoreRace,
     /// A version is deleted before its copy in the store is durable.
     UnsyncedKeep,
+    /// An edit displaces its inode, and nobody asks whether that is open for writing.
+    IgnoreOpenFiles,
+    /// A commit checks for no room, removes before it patches, and never goes back.
+    ForwardOnly,
 }
 
 /// A directory and a name in it.
@@ -168,6 +173,12 @@ pub trait Fs: Clone {
     fn stat(&self, handle: &Self::Handle) -> Result<Stat>;
     /// Identifies the mount and the device. Renames and links work only within one.
     fn volume(&self, handle: &Self::Handle) -> Result<(u64, u64)>;
+    /// The bytes that the user can still write to its file system, if that tells.
+    fn room(&self, _handle: &Self::Handle) -> Option<u64> {
+        None
+    }
+    /// Whether an entry is a regular file that some process has open for writing.
+    fn has_writer(&self, at: At<'_, Self>) -> Result<bool>;
     /// The names in a directory, without `.` and `..`. Any handle will do.
     fn list(&self, directory: &Self::Handle) -> Result<Vec<OsString>>;
     /// The target of a symbolic link.

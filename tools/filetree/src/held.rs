@@ -51,7 +51,7 @@ impl<F: Fs> Store<F> {
 
 /// Whether the entry at a version's path begins with all of its bytes, durably.
 fn is_contained<F: Fs>(version: &Version<F>, top: &Tree<F>) -> io::Result<bool> {
-    let Version { path, place: (store, kept), stat } = version;
+    let Version { path, place: (store, kept), stat, .. } = version;
     if !top.stat(path)?.is_some_and(|it| it.kind == stat.kind && it.len >= stat.len) {
         return Ok(false);
     }

@@ -3,6 +3,7 @@
 use crate::change::Attributes;
 use crate::fs::{Access, At, Fs, Kind, Stat};
 use crate::names::SET_ID;
+use crate::room::Room;
 use crate::tree::{is_any, refusal, Tree};
 use crate::unsynced::Unsynced;
 use rustix::io::Errno;
@@ -59,27 +60,43 @@ pub(crate) fn zero<F: Fs>(fs: &F, file: &F::Handle, range: Range<u64>) -> Result
     }
 }
 
+/// Splits bytes into runs of pages, each with its offset and with whether it has only zeros.
+pub(crate) fn runs(mut offset: u64, mut bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8], bool)> {
+    let is_zero = |page: &[u8]| *page == [0; PAGE_LEN][..page.len()];
+    std::iter::from_fn(move || {
+        let is_hole = bytes.chunks(PAGE_LEN).next().map(is_zero)?;
+        let pages = bytes.chunks(PAGE_LEN).take_while(|it| is_zero(it) == is_hole);
+        let run = bytes.split_off(..pages.map(<[u8]>::len).sum())?;
+        offset += run.len() as u64;
+        Some((offset - run.len() as u64, run, is_hole))
+    })
+}
+
 /// Writes within the length of a file, with holes for pages of zeros. From `blank` on, the file is
 /// known to have only zeros.
 pub(crate) fn write_sparse<F: Fs>(
     fs: &F,
     file: &F::Handle,
-    mut offset: u64,
-    mut bytes: &[u8],
+    offset: u64,
+    bytes: &[u8],
     blank: u64,
 ) -> Result<()> {
-    let is_zero = |page: &[u8]| *page == [0; PAGE_LEN][..page.len()];
-    while let Some(is_hole) = bytes.chunks(PAGE_LEN).next().map(is_zero) {
-        let pages = bytes.chunks(PAGE_LEN).take_while(|it| is_zero(it) == is_hole);
-        let (run, rest) = bytes.split_at(pages.map(<[u8]>::len).sum());
-        let end = offset + run.len() as u64;
-        match is_hole {
-            true => zero(fs, file, offset..end.min(blank))?,
-            false => fs.write(file, offset, run)?,
-        }
-        (offset, bytes) = (end, rest);
+    runs(offset, bytes).try_for_each(|(offset, run, is_hole)| match is_hole {
+        true => zero(fs, file, offset..blank.min(offset + run.len() as u64)),
+        false => fs.write(file, offset, run),
+    })
+}
+
+/// Whether two files have the same bytes in a range.
+pub(crate) fn has_same<F: Fs>(fs: &F, [a, b]: [&F::Handle; 2], range: Range<u64>) -> Result<bool> {
+    let mut is_equal = true;
+    for (one, other) in [(a, b), (b, a)] {
+        each_block(fs, one, range.clone(), |block, bytes| {
+            is_equal = is_equal && bytes == read_block(fs, other, &block)?;
+            Ok(())
+        })?;
     }
-    Ok(())
+    Ok(is_equal)
 }
 
 /// Copies a range to the same place in a file that has only zeros there.
@@ -97,7 +114,10 @@ pub(crate) fn copy_content<F: Fs>(fs: &F, from: &F::Handle, to: &F::Handle) -> R
     if fs.reflink(from, to) {
         return Ok(());
     }
-    let len = fs.stat(from)?.len;
+    let Stat { len, space, .. } = fs.stat(from)?;
+    if len > BLOCK_LEN {
+        Room::new(fs).take(to, space.min(len))?;
+    }
     fs.set_len(to, len)?;
     copy_range(fs, from, to, 0..len)
 }
@@ -237,14 +257,7 @@ pub(crate) fn are_equal<F: Fs>(fs: &F, a: At<'_, F>, b: At<'_, F>) -> Result<boo
         Kind::Symlink => Ok(fs.read_link(a)? == fs.read_link(b)?),
         Kind::File => {
             let (a, b) = (open_unlocked(fs, a, Access::Read)?, open_unlocked(fs, b, Access::Read)?);
-            let mut is_equal = true;
-            for (one, other) in [(&a, &b), (&b, &a)] {
-                each_block(fs, one, 0..len, |block, bytes| {
-                    is_equal &= bytes == read_block(fs, other, &block)?;
-                    Ok(())
-                })?;
-            }
-            Ok(is_equal)
+            has_same(fs, [&a, &b], 0..len)
         }
     }
 }

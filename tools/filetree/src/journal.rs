@@ -12,7 +12,17 @@ pub(crate) fn data_name(number: usize) -> String {
     format!("d{number}")
 }
 
-/// The name of the copy of the file that this staged content edits.
+/// The name in the undo log of the old version that this staged content edits.
+pub(crate) fn log_name(number: usize) -> String {
+    number.to_string()
+}
+
+/// The same once it must not be written back, because another program has changed the file.
+pub(crate) fn closed_log_name(number: usize) -> String {
+    format!("k{number}")
+}
+
+/// The name that release 0.3.0 gave that old version, in an area.
 pub(crate) fn copy_name(number: usize) -> String {
     format!("c{number}")
 }
@@ -51,6 +61,14 @@ impl Move {
     pub(crate) fn spare_name(&self) -> String {
         format!("s{}", self.slot)
     }
+
+    pub(crate) fn removes_directory(&self) -> bool {
+        self.new.is_none() && self.old.is_some_and(|it| it.is_directory())
+    }
+
+    pub(crate) fn is_valid(&self, areas: usize) -> bool {
+        self.area < areas && is_valid_path(&self.path)
+    }
 }
 
 /// Changes the content of an inode in place.
@@ -61,13 +79,22 @@ pub(crate) struct Patch {
     /// The staged content, which has the new bytes at their offsets.
     pub(crate) data: usize,
     pub(crate) old: Stat,
-    /// They put a copy of the old version at each name. An append has none.
-    pub(crate) covers: Vec<Move>,
     /// The new bytes are those in `ranges`, and all from `kept_len` to `len`.
     pub(crate) ranges: Vec<(u64, u64)>,
     pub(crate) kept_len: u64,
     pub(crate) len: u64,
     pub(crate) attributes: Attributes,
+    /// The attributes of the old version.
+    pub(crate) before: Attributes,
+    /// Whether the undo log has all old bytes, and not only those that are lost.
+    pub(crate) is_whole: bool,
+}
+
+impl Patch {
+    /// Whether there is a previous version to keep. An append to a large file has none.
+    pub(crate) fn is_kept(&self) -> bool {
+        self.is_whole || !self.ranges.is_empty() || self.kept_len < self.old.len
+    }
 }
 
 /// Sets the attributes of an entry that stays.
@@ -84,14 +111,28 @@ pub(crate) struct Journal {
     pub(crate) patches: Vec<Patch>,
     /// Each directory comes before its entries.
     pub(crate) descriptions: Vec<Description>,
+    /// They undo `descriptions`, in the same order, and also have the removed directories.
+    pub(crate) before: Vec<Description>,
+    /// The inodes of the user's that get a further name.
+    pub(crate) linked: Vec<Identity>,
     pub(crate) withheld: Vec<PathBuf>,
     pub(crate) sets_aside: bool,
+    pub(crate) is_all_or_nothing: bool,
 }
 
 record!(Move { path, area, slot, round, old, new });
-record!(Patch { paths, area, data, old, covers, ranges, kept_len, len, attributes });
+record!(Patch { paths, area, data, old, ranges, kept_len, len, attributes, before, is_whole });
 record!(Description { path, old, attributes });
-record!(Journal { moves, patches, descriptions, withheld, sets_aside });
+record!(Journal {
+    moves,
+    patches,
+    descriptions,
+    before,
+    linked,
+    withheld,
+    sets_aside,
+    is_all_or_nothing
+});
 
 pub(crate) fn is_valid_path(path: &Path) -> bool {
     let path = names::as_bytes(path);
@@ -99,10 +140,6 @@ pub(crate) fn is_valid_path(path: &Path) -> bool {
 }
 
 impl Journal {
-    pub(crate) fn covers(&self) -> impl Iterator<Item = &Move> {
-        self.patches.iter().flat_map(|it| &it.covers)
-    }
-
     pub(crate) fn is_valid(&self, areas: usize) -> bool {
         let is_patch = |it: &Patch| {
             it.area < areas
@@ -112,11 +149,21 @@ impl Journal {
                 && it.ranges.len() <= LIST_LEN_MAX
                 && it.ranges.iter().all(|(start, end)| start < end && *end <= it.kept_len)
         };
-        let is_move = |it: &Move| it.area < areas && is_valid_path(&it.path);
         let is_described = |path: &Path| path.as_os_str().is_empty() || is_valid_path(path);
-        self.moves.iter().chain(self.covers()).all(is_move)
+        self.moves.iter().all(|it| it.is_valid(areas))
             && self.patches.iter().all(is_patch)
-            && self.descriptions.iter().all(|it| is_described(&it.path))
+            && self.descriptions.iter().chain(&self.before).all(|it| is_described(&it.path))
+    }
+
+    /// The first or the next phase in which there is work.
+    pub(crate) fn phase_after(&self, last: Option<Phase>) -> Phase {
+        let has_work = |phase: &Phase| match phase {
+            Phase::Patch => !self.patches.is_empty(),
+            Phase::Move => !self.moves.is_empty(),
+            Phase::Describe => !self.descriptions.is_empty(),
+            Phase::Done => true,
+        };
+        Phase::ALL.into_iter().filter(has_work).find(|it| Some(*it) > last).unwrap_or(Phase::Done)
     }
 
     /// For the inodes that have got a name or were patched, by area, one such name.
@@ -145,8 +192,8 @@ impl Journal {
                 (None, _) => {}
             }
         }
-        let patched = self.covers().map(|it| &it.path).filter(|it| !problems.contains_key(*it));
-        outcome.replaced.extend(patched.cloned());
+        let patched = self.patches.iter().filter(|it| it.is_kept()).flat_map(|it| &it.paths);
+        outcome.replaced.extend(patched.filter(|it| !problems.contains_key(*it)).cloned());
         outcome.replaced.sort();
         outcome.replaced.dedup();
         outcome.removed.sort();
@@ -160,37 +207,34 @@ pub(crate) type Problems = BTreeMap<PathBuf, Problem>;
 /// durable and no later one has begun.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Phase {
-    Move,
-    Cover,
     Patch,
-    /// Also uncovers the patched files.
+    Move,
     Describe,
     /// Only the areas are left to be emptied.
     Done,
 }
 
 impl Phase {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Move, Self::Cover, Self::Patch, Self::Describe, Self::Done];
+    pub(crate) const ALL: [Self; 4] = [Self::Patch, Self::Move, Self::Describe, Self::Done];
 }
 
-/// A transaction is committed once this record exists.
+/// Nothing of the user's changes before this record exists.
 pub(crate) struct Progress {
     pub(crate) phase: Phase,
     pub(crate) problems: Problems,
-    /// The slots of the covers that were put in place.
-    pub(crate) covered: Vec<usize>,
+    /// For each patch that has run, the state in which it has left its file, if it has succeeded.
+    pub(crate) patched: Vec<Option<Stat>>,
 }
 
 impl Codec for Progress {
     fn put(&self, out: &mut Vec<u8>) {
         (self.phase as usize, Vec::from_iter(self.problems.clone())).put(out);
-        self.covered.put(out);
+        self.patched.put(out);
     }
 
     fn get(input: &mut Input<'_>) -> Option<Self> {
         let (phase, problems) = <(usize, Vec<(PathBuf, Problem)>)>::get(input)?;
         let (phase, problems) = (*Phase::ALL.get(phase)?, problems.into_iter().collect());
-        Some(Self { phase, problems, covered: Vec::get(input)? })
+        Some(Self { phase, problems, patched: Vec::get(input)? })
     }
 }

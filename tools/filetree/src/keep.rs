@@ -2,16 +2,17 @@
 
 use crate::change::Outcome;
 use crate::commit::Commit;
-use crate::entry::{Version, FILES};
+use crate::entry::{Part, Version, FILES, PARTS};
 use crate::error::{Context, Result};
 use crate::fs::{Bug, Fs, Stat};
 use crate::inode;
-use crate::journal::{copy_name, Move};
+use crate::journal::{closed_log_name, copy_name, data_name, log_name, Move};
 use crate::names::{self, CONFLICTS, STAGING_PREFIX};
-use crate::tree::{found, is_any, rename_new, Tree};
+use crate::room::Room;
+use crate::tree::{found, is_any, refusal, rename_new, Tree};
 use crate::unsynced::Unsynced;
 use rustix::io::Errno;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -28,7 +29,42 @@ impl<F: Fs> Commit<F> {
     fn version(&self, area: usize, name: String, path: &Path) -> io::Result<Option<Version<F>>> {
         let Some(area) = found(self.site.area(area))? else { return Ok(None) };
         let stat = area.stat(&name)?;
-        Ok(stat.map(|stat| Version { path: path.into(), place: (area, name.into()), stat }))
+        Ok(stat.map(|stat| Version {
+            path: path.into(),
+            place: (area, name.into()),
+            stat,
+            part: None,
+        }))
+    }
+
+    /// Adds the old and the unapplied new versions of the files that were to be patched.
+    fn add_patched(&self, remains: &mut Remains<F>) -> io::Result<()> {
+        let Self { site, journal, progress, .. } = self;
+        for (index, patch) in journal.patches.iter().enumerate() {
+            let path = &patch.paths[0];
+            if journal.sets_aside && !self.goes_back && progress.problems.contains_key(path) {
+                remains.unplaced.extend(self.version(patch.area, data_name(patch.data), path)?);
+            }
+            if !patch.is_kept() {
+                continue;
+            }
+            remains.previous.extend(self.version(patch.area, copy_name(patch.data), path)?);
+            let Some(logs) = site.logs()? else { continue };
+            for name in [log_name(patch.data), closed_log_name(patch.data)] {
+                let Some(stat) = logs.stat(&name)? else { continue };
+                let part = (!patch.is_whole).then(|| Part {
+                    top: site.path.clone(),
+                    path: path.clone(),
+                    name: name.clone(),
+                    ranges: patch.ranges.clone(),
+                    kept_len: patch.kept_len,
+                    after: progress.patched.get(index).copied().flatten(),
+                });
+                let place = (logs.clone(), name.into());
+                remains.previous.push(Version { path: path.clone(), place, stat, part });
+            }
+        }
+        Ok(())
     }
 
     /// Whether the slot has what the transaction has put there, unchanged.
@@ -42,21 +78,21 @@ impl<F: Fs> Commit<F> {
 
     pub(crate) fn remains(&self) -> io::Result<Remains<F>> {
         let (problems, fs) = (&self.progress.problems, &self.site.fs);
-        let placed = self.journal.placed(problems);
+        let placed = if self.goes_back { HashMap::new() } else { self.journal.placed(problems) };
         let has_name = |area: usize, stat: &Stat| {
             let present = placed.get(&(area, stat.identity)).map(|it| self.site.top.stat(it));
             matches!(present, Some(Ok(Some(it))) if it.identity == stat.identity)
         };
         let files = self.journal.descriptions.iter().filter(|it| !it.old.is_directory());
         let described: HashSet<_> = files.map(|it| it.old.identity).collect();
-        let (mut previous, mut unplaced) = (Vec::new(), Vec::new());
-        for patch in self.journal.patches.iter().filter(|it| !it.covers.is_empty()) {
-            previous.extend(self.version(patch.area, copy_name(patch.data), &patch.paths[0])?);
-        }
-        for step in self.journal.moves.iter().chain(self.journal.covers()) {
+        let mut remains = Remains { previous: Vec::new(), unplaced: Vec::new() };
+        self.add_patched(&mut remains)?;
+        let Remains { mut previous, mut unplaced } = remains;
+        let sets_aside = self.journal.sets_aside && !self.goes_back;
+        for step in self.journal.moves.iter().chain(self.covers()) {
             if let Some(it) = self.version(step.area, step.slot_name(), &step.path)? {
                 let is_raced = !step.old.is_some_and(|old| it.stat.is_like(&old));
-                let is_wanted = self.journal.sets_aside && problems.contains_key(&step.path);
+                let is_wanted = sets_aside && problems.contains_key(&step.path);
                 // Attributes may have been set through another name of the new inode.
                 let is_new = step.new.is_some_and(|new| new.identity == it.stat.identity);
                 let is_shared = || {
@@ -84,6 +120,9 @@ impl<F: Fs> Commit<F> {
         let Remains { previous, unplaced } =
             self.remains().context("examine the update of", &top)?;
         outcome.kept = (!previous.is_empty()).then(|| id.clone());
+        if self.goes_back {
+            outcome.replaced = previous.iter().map(|it| it.path.clone()).collect();
+        }
         if !unplaced.is_empty() {
             let conflicts = top.join(CONFLICTS);
             let (path, aside) = self.make_aside().context("write to", &conflicts)?;
@@ -95,7 +134,12 @@ impl<F: Fs> Commit<F> {
             if !previous.is_empty() {
                 let files = directory.make(FILES)?;
                 directory.sync()?;
-                move_out(&previous, &files)?;
+                let (parts, whole): (Vec<_>, _) =
+                    previous.into_iter().partition(|it| it.part.is_some());
+                move_out(&whole, &files)?;
+                if !parts.is_empty() {
+                    self.keep_parts(parts.into_iter().filter_map(|it| it.part).collect())?;
+                }
             }
             Ok(())
         };
@@ -103,6 +147,16 @@ impl<F: Fs> Commit<F> {
         let is_kept = self.site.close().context("delete the staged files in", &top)?;
         outcome.kept = is_kept.then_some(id);
         Ok(())
+    }
+
+    /// Leaves only the versions that are not whole in the undo log, and records them.
+    fn keep_parts(&self, parts: Vec<Part>) -> io::Result<()> {
+        let logs = self.site.logs()?.ok_or(Errno::NOENT)?;
+        let kept: HashSet<_> = parts.iter().map(|it| OsStr::new(&it.name)).collect();
+        for name in logs.fs.list(&logs.handle)?.iter().filter(|it| !kept.contains(it.as_os_str())) {
+            logs.remove(name)?;
+        }
+        self.site.entry.write(PARTS, &parts)
     }
 
     fn make_aside(&self) -> io::Result<(PathBuf, Tree<F>)> {
@@ -201,7 +255,19 @@ fn copy_out<F: Fs>(
 ) -> io::Result<()> {
     let temporary = root.make(STAGING_PREFIX)?;
     unsynced.add_directory(root)?;
-    for Version { place: (area, name), .. } in versions {
+    let inodes: HashMap<_, _> = versions.iter().map(|it| (it.inode(), it.stat)).collect();
+    let mut room = Room::new(&root.fs);
+    inodes.values().try_for_each(|it| room.take(&root.handle, it.space.min(it.len)))?;
+    let mut firsts = HashMap::new();
+    for version @ Version { place: (area, name), .. } in versions {
+        let first = *firsts.entry(version.inode()).or_insert(name);
+        if first != name {
+            match root.fs.link(temporary.entry(first), temporary.entry(name)) {
+                Err(error) if refusal(&error).is_some() => {}
+                Err(error) => return Err(error),
+                Ok(()) => continue,
+            }
+        }
         // Names in different areas differ too.
         for (path, _) in area.walk(name, true)? {
             let ((from, name), (to, _)) = (area.locate(&path)?, temporary.locate(&path)?);
@@ -213,7 +279,7 @@ fn copy_out<F: Fs>(
         false => unsynced.sync(),
     };
     sync(unsynced)?;
-    for Version { place: (area, name), path, stat } in versions {
+    for Version { place: (area, name), path, stat, .. } in versions {
         // A program that still has the file open may have written to it meanwhile.
         if !area.stat(name)?.is_some_and(|it| it.is_like(stat)) {
             return Err(io::Error::other("another program is still writing to one of them"));

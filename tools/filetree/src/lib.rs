@@ -8,13 +8,14 @@
 //! function starts a thread, and dropping a value other than a [`publish::Draft`] only closes
 //! descriptors.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod capacity;
 mod change;
 mod codec;
 mod commit;
 pub mod discard;
+mod earlier;
 mod entry;
 mod error;
 pub mod fs;
@@ -22,6 +23,7 @@ mod held;
 mod inode;
 mod journal;
 mod keep;
+mod log;
 pub mod names;
 mod patch;
 mod plan;
@@ -29,12 +31,14 @@ pub mod publish;
 #[cfg(test)]
 mod released_tests;
 mod restore;
+mod room;
 mod site;
 mod staging;
 mod store;
 mod swap;
 mod transaction;
 mod tree;
+mod undo;
 mod unsynced;
 
 pub use capacity::Capacity;

@@ -6,11 +6,12 @@ use crate::codec::LIST_LEN_MAX;
 use crate::error::{Context, Result};
 use crate::fs::{Access, Fs, Identity, Stat};
 use crate::inode;
-use crate::journal::{copy_name, data_name, is_valid_path};
+use crate::journal::{data_name, is_valid_path};
 use crate::journal::{Description, Journal, Move, Patch, Problems};
 use crate::names;
 use crate::site::Site;
-use crate::staging::Staging;
+use crate::staging::{Content, Staging};
+use crate::swap::settle;
 use crate::transaction::Options;
 use crate::tree::{found, is_locked, refusal, Tree, UNLOCKED};
 use rustix::io::Errno;
@@ -76,6 +77,43 @@ pub(crate) fn detach_renamed<F: Fs>(
     Ok(())
 }
 
+/// Whether the file that a change expects is open for writing.
+fn has_writer<F: Fs>(site: &Site<F>, change: &Change) -> io::Result<bool> {
+    if !old_of(change).is_some_and(|it| site.guards(&it)) {
+        return Ok(false);
+    }
+    let asked =
+        site.top.locate(&change.path).and_then(|(it, name)| site.fs.has_writer(it.entry(name)));
+    Ok(found(asked)?.unwrap_or(false))
+}
+
+/// A new file that only extends one which is open for writing is appended to that, so that the
+/// writer goes on behind it.
+pub(crate) fn append_to_open<F: Fs>(
+    site: &mut Site<F>,
+    staging: &mut Staging<F>,
+    changes: &[Change],
+) -> io::Result<()> {
+    let mut names = HashMap::<Staged, usize>::new();
+    for change in changes {
+        if let New::File(staged) = change.new {
+            *names.entry(staged).or_default() += 1;
+        }
+    }
+    for change in changes {
+        let (New::File(staged), Some(old)) = (&change.new, old_of(change)) else { continue };
+        let is_new =
+            |it: &Content| it.base.is_none() && it.path == change.path && it.len >= old.len;
+        let mut convert = || match names[staged] == 1 && staging.get(*staged).is_some_and(is_new) {
+            true if has_writer(site, change)? => staging.append_to(site, *staged, &old),
+            _ => Ok(()),
+        };
+        // The check or the move finds the same problem.
+        settle(convert().map(|()| None))?;
+    }
+    Ok(())
+}
+
 fn folded(path: &Path) -> String {
     names::folded(names::as_bytes(path))
 }
@@ -102,6 +140,8 @@ pub(crate) struct Planner<'a, F: Fs> {
     firsts: HashMap<Source<'a>, (usize, String)>,
     patches: BTreeMap<Staged, Patch>,
     descriptions: BTreeMap<PathBuf, Description>,
+    /// For the new names of the user's files, their present ones.
+    sources: HashMap<PathBuf, PathBuf>,
     slots: usize,
 }
 
@@ -114,7 +154,7 @@ impl<'a, F: Fs> Planner<'a, F> {
         let removals = changes.iter().filter(|it| it.new == New::Removed);
         let removed = removals.filter_map(|it| Some((folded(&it.path), old_of(it)?.identity)));
         let (journal, problems, late, firsts, patches, descriptions) = Default::default();
-        let (removed, slots) = (removed.collect(), 0);
+        let (removed, sources, slots) = (removed.collect(), HashMap::new(), 0);
         Self {
             site,
             staging,
@@ -126,12 +166,15 @@ impl<'a, F: Fs> Planner<'a, F> {
             firsts,
             patches,
             descriptions,
+            sources,
             slots,
         }
     }
 
     /// Returns no journal if a problem prevents all changes.
     pub(crate) fn plan(mut self, options: Options) -> Result<(Option<Journal>, Problems)> {
+        self.journal.sets_aside = options.sets_aside;
+        self.journal.is_all_or_nothing = options.is_all_or_nothing;
         // All checks come first, because a new link changes the ctime of its file.
         for change in self.changes {
             let problem = match self.check(change) {
@@ -151,12 +194,26 @@ impl<'a, F: Fs> Planner<'a, F> {
                 self.problems.entry(change.path.clone()).or_insert(Problem::Refused(errno));
             }
         }
+        if options.is_all_or_nothing && self.problems.is_empty() {
+            self.find_writers().context("examine", &self.site.path)?;
+        }
         if options.is_all_or_nothing && !self.problems.is_empty() {
             return Ok((None, self.problems));
         }
         self.complete().context("examine", &self.site.path)?;
-        self.journal.sets_aside = options.sets_aside;
         Ok((Some(self.journal), self.problems))
+    }
+
+    /// Each move asks again, but by then there is something to undo.
+    fn find_writers(&mut self) -> io::Result<()> {
+        let patched = self.patches.values().map(|it| &it.old.identity);
+        self.site.unguarded.extend(patched.chain(&self.journal.linked));
+        for change in self.journal.moves.iter().filter_map(|it| find(self.changes, &it.path)) {
+            let problem =
+                settle(has_writer(self.site, change).map(|it| it.then_some(Problem::InUse)));
+            self.problems.extend(problem?.map(|it| (change.path.clone(), it)));
+        }
+        Ok(())
     }
 
     /// The inode of the user's that the change gives a name or patches.
@@ -355,13 +412,14 @@ impl<'a, F: Fs> Planner<'a, F> {
             self.problems.entry(change.path.clone()).or_insert(Problem::Conflict);
             return Ok(());
         };
-        if self.problems.contains_key(&change.path) {
-            return Ok(());
-        }
+        let has_problem = self.problems.contains_key(&change.path);
         match change.new {
+            // A patch with a problem is only there to be set aside.
+            _ if has_problem && !self.journal.sets_aside => Ok(()),
             New::File(staged) if self.staging.get(staged).is_some_and(Staging::<F>::is_edited) => {
                 self.patch(change, staged)
             }
+            _ if has_problem => Ok(()),
             _ => {
                 self.describe(&change.path, inode, &change.attributes);
                 Ok(())
@@ -382,38 +440,36 @@ impl<'a, F: Fs> Planner<'a, F> {
         if !is_seen(if is_link { new } else { directory.stat(name)? }) {
             return Ok(None);
         }
+        self.journal.linked.extend(is_link.then_some(seen.identity));
+        self.sources.insert(change.path.clone(), source.into());
         self.put(change, step).map(|()| new)
     }
 
     fn patch(&mut self, change: &Change, staged: Staged) -> io::Result<()> {
-        let step = self.step(change)?;
         let content = self.staging.get(staged).ok_or(Errno::BADF)?;
         let base = content.base.as_ref().ok_or(Errno::BADF)?;
-        let mut cover = None;
-        if self.staging.needs_copy(content) {
-            if !base.has_copy {
-                self.problems.insert(change.path.clone(), Problem::Conflict);
-                return Ok(());
-            }
-            let step = Move { area: content.area, old: Some(base.stat), ..step };
-            let (area, slot) = (self.site.area(step.area)?, step.slot_name());
-            self.site.unsynced.add_directory(&area)?;
-            self.site.fs.link(area.entry(&copy_name(staged.0)), area.entry(&slot))?;
-            cover = Some(Move { new: area.stat(slot)?, ..step });
+        let before = self.attributes_at(&change.path, &base.stat)?;
+        if base.is_saved.is_none() || before.is_none() {
+            self.problems.entry(change.path.clone()).or_insert(Problem::Conflict);
+        }
+        if self.journal.sets_aside {
+            let (area, name) = (self.site.area(content.area)?, data_name(staged.0));
+            self.site.unsynced.add(&area, name.as_ref())?;
+            inode::describe(&self.site.fs, &*area.open(name, Access::Path)?, &change.attributes)?;
         }
         let patch = self.patches.entry(staged).or_insert_with(|| Patch {
             paths: Vec::new(),
             area: content.area,
             data: staged.0,
             old: base.stat,
-            covers: Vec::new(),
             ranges: base.ranges.clone().into_iter().collect(),
             kept_len: base.kept_len,
             len: content.len,
             attributes: change.attributes.clone(),
+            before: before.unwrap_or_default(),
+            is_whole: base.is_saved == Some(true),
         });
         patch.paths.push(change.path.clone());
-        patch.covers.extend(cover);
         Ok(())
     }
 
@@ -426,7 +482,7 @@ impl<'a, F: Fs> Planner<'a, F> {
             REMOVE_DIRECTORY => (it.round, usize::MAX - depth(it)),
             _ => (it.round, 0),
         });
-        let steps = journal.moves.iter().chain(journal.covers());
+        let steps = journal.moves.iter();
         let mut parents: Vec<_> = steps.filter_map(|it| it.path.parent()).collect();
         parents.sort_unstable();
         parents.dedup();
@@ -445,6 +501,54 @@ impl<'a, F: Fs> Planner<'a, F> {
         let patched: HashSet<_> = journal.patches.iter().map(|it| version(&it.old)).collect();
         self.descriptions.retain(|_, it| !patched.contains(&version(&it.old)));
         journal.descriptions = std::mem::take(&mut self.descriptions).into_values().collect();
+        self.remember()
+    }
+
+    /// The present attributes of an entry, if it is this version.
+    fn attributes_at(&self, path: &Path, version: &Stat) -> io::Result<Option<Attributes>> {
+        let (fs, mut attributes) = (&self.site.fs, None);
+        settle(self.site.top.open(path, Access::Path).and_then(|handle| {
+            if fs.stat(&handle)?.is_like(version) {
+                attributes = Some(inode::attributes_of(fs, &handle)?);
+            }
+            Ok(None)
+        }))?;
+        Ok(attributes)
+    }
+
+    /// Records the attributes that the commit changes, and the directories that it removes.
+    fn remember(&mut self) -> io::Result<()> {
+        let mut before = Vec::new();
+        for Description { path, old, attributes } in &self.journal.descriptions {
+            let present = self.attributes_at(self.sources.get(path).unwrap_or(path), old)?;
+            let mut old = *old;
+            let attributes = match attributes {
+                None => None,
+                // A new directory has no earlier state, and loses its name instead.
+                Some(_) if old.is_directory() && present.is_none() => continue,
+                Some(new) => {
+                    let plain = Attributes {
+                        modified: Some(old.modified),
+                        ..Attributes::with_mode(old.mode)
+                    };
+                    old.modified = new.modified.unwrap_or(old.modified);
+                    present.or(Some(plain))
+                }
+            };
+            before.push(Description { path: path.clone(), old, attributes });
+        }
+        for step in self.journal.moves.iter().filter(|it| it.removes_directory()) {
+            let Some(old) = step.old else { continue };
+            let attributes = self.attributes_at(&step.path, &old)?;
+            let old = Stat { mode: attributes.as_ref().map_or(old.mode, |it| it.mode), ..old };
+            before.extend(attributes.is_some().then(|| Description {
+                path: step.path.clone(),
+                old,
+                attributes,
+            }));
+        }
+        before.sort_by(|a, b| a.path.cmp(&b.path));
+        self.journal.before = before;
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use crate::entry::{Entry, AREAS, JOURNAL, PROGRESS};
 use crate::journal::{Journal, Progress};
 use crate::site::Place;
-use crate::{Attributes, Change, Fs, New, Options, Origin, Real, Store, Transaction};
+use crate::{earlier, Attributes, Change, Fs, New, Options, Origin, Real, Store, Transaction};
 use std::fs::{self, File};
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -56,12 +56,15 @@ fn kept_versions_and_the_journal() {
         assert!(interrupted.is_unfinished);
         let entry = Entry::lock(&store.directory, &interrupted.id).expect("read").expect("free");
         let areas: Vec<Place> = entry.read(AREAS).expect("valid").expect("stored");
-        let journal: Journal = entry.read(JOURNAL).expect("valid").expect("stored");
+        let (journal, progress): (Journal, Progress) = match entry.is_earlier().expect("read") {
+            true => earlier::read(&entry, areas.len()).expect("valid").map(|it| (it.0, it.1)),
+            false => entry.read(JOURNAL).expect("valid").zip(entry.read(PROGRESS).expect("valid")),
+        }
+        .expect("stored");
         assert!(journal.is_valid(areas.len()));
         let [only] = &journal.moves[..] else { panic!("there is one move") };
         let lengths = [only.old, only.new].map(|it| it.map(|stat| stat.len));
         assert_eq!((&*only.path, lengths), (Path::new("file"), [Some(6), Some(5)]));
-        let progress: Progress = entry.read(PROGRESS).expect("valid").expect("stored");
         assert!(progress.problems.is_empty());
     });
 }

@@ -5,13 +5,13 @@
 
 use crate::codec::record;
 use crate::entry::{damaged, Entry, AREAS};
-use crate::fs::{Fs, Identity};
+use crate::fs::{Bug, Fs, Identity, Kind, Stat};
 use crate::journal::is_name_in_area;
 use crate::names::{self, STAGING_PREFIX};
 use crate::tree::{found, is_any, is_locked, refusal, Tree, UNLOCKED};
 use crate::unsynced::Unsynced;
 use rustix::io::Errno;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::Result;
 use std::path::{Path, PathBuf};
 
@@ -40,13 +40,29 @@ pub(crate) struct Site<F: Fs> {
     by_volume: HashMap<(u64, u64), usize>,
     by_parent: HashMap<PathBuf, usize>,
     pub(crate) unsynced: Unsynced<F>,
+    /// The inodes that may lose a name although they are open for writing.
+    pub(crate) unguarded: HashSet<Identity>,
 }
 
 impl<F: Fs> Site<F> {
     pub(crate) fn new(top: Tree<F>, path: &Path, entry: Entry<F>) -> Self {
         let (fs, unsynced) = (top.fs.clone(), Unsynced::new(&top.fs));
-        let (places, areas, by_volume, by_parent) = Default::default();
-        Self { fs, top, path: path.into(), entry, places, areas, by_volume, by_parent, unsynced }
+        let (places, areas, by_volume, by_parent, unguarded) = Default::default();
+        let path = path.into();
+        Self { fs, top, path, entry, places, areas, by_volume, by_parent, unsynced, unguarded }
+    }
+
+    /// Whether taking its name from this inode could cut off a program that writes to it.
+    pub(crate) fn guards(&self, stat: &Stat) -> bool {
+        stat.kind == Kind::File
+            && !self.unguarded.contains(&stat.identity)
+            && !self.fs.has_bug(Bug::IgnoreOpenFiles)
+    }
+
+    /// Makes all durable that a failed or interrupted attempt has done, which counts as done.
+    pub(crate) fn sync_all(&mut self) -> Result<()> {
+        self.unsynced.watch(&self.entry.directory)?;
+        self.unsynced.sync_after_failure()
     }
 
     /// Opens the areas of an interrupted transaction. Returns false if one is neither there nor

@@ -5,7 +5,7 @@
 use crate::change::Staged;
 use crate::fs::{Access, Fs, Kind, Stat};
 use crate::inode;
-use crate::journal::{copy_name, data_name, PROBE};
+use crate::journal::{data_name, PROBE};
 use crate::site::Site;
 use crate::tree::{found, refusal};
 use rustix::io::Errno;
@@ -20,7 +20,7 @@ pub(crate) struct Content {
     pub(crate) area: usize,
     pub(crate) len: u64,
     /// From here on, the staged file has only zeros.
-    blank: u64,
+    pub(crate) blank: u64,
     pub(crate) base: Option<Base>,
 }
 
@@ -30,12 +30,17 @@ pub(crate) struct Base {
     pub(crate) kept_len: u64,
     /// From start to end. They neither overlap nor touch.
     pub(crate) ranges: BTreeMap<u64, u64>,
-    /// The bytes that were written after its end.
-    appended: u64,
-    pub(crate) has_copy: bool,
+    /// Whether the staged file has those bytes too.
+    is_complete: bool,
+    /// Once the undo log has the old version, whether it has all of it.
+    pub(crate) is_saved: Option<bool>,
 }
 
 impl Base {
+    fn new(stat: Stat, is_complete: bool) -> Self {
+        Self { stat, kept_len: stat.len, ranges: BTreeMap::new(), is_complete, is_saved: None }
+    }
+
     fn add(&mut self, Range { mut start, end }: Range<u64>) {
         let mut end = end.min(self.kept_len);
         if start >= end {
@@ -69,14 +74,17 @@ impl Base {
 
 pub(crate) struct Staging<F: Fs> {
     contents: Vec<Option<Content>>,
-    append_min: u64,
     /// The file that was used last.
     open: Option<(Staged, Arc<F::Handle>)>,
     /// By area.
     has_links: HashMap<usize, bool>,
 }
 
-fn open_seen<F: Fs>(site: &Site<F>, path: &Path, seen: &Stat) -> Result<Option<Arc<F::Handle>>> {
+pub(crate) fn open_seen<F: Fs>(
+    site: &Site<F>,
+    path: &Path,
+    seen: &Stat,
+) -> Result<Option<Arc<F::Handle>>> {
     let is_seen = |stat: Stat| stat.kind == Kind::File && stat.is_unchanged(seen);
     if !site.top.stat(path)?.is_some_and(is_seen) {
         return Ok(None);
@@ -86,12 +94,22 @@ fn open_seen<F: Fs>(site: &Site<F>, path: &Path, seen: &Stat) -> Result<Option<A
 }
 
 impl<F: Fs> Staging<F> {
-    pub(crate) fn new(append_min: u64) -> Self {
-        Self { contents: Vec::new(), append_min, open: None, has_links: HashMap::new() }
+    pub(crate) fn new() -> Self {
+        Self { contents: Vec::new(), open: None, has_links: HashMap::new() }
     }
 
     pub(crate) fn get(&self, staged: Staged) -> Option<&Content> {
         self.contents.get(staged.0)?.as_ref()
+    }
+
+    pub(crate) fn get_mut(&mut self, staged: Staged) -> Option<&mut Content> {
+        self.contents.get_mut(staged.0)?.as_mut()
+    }
+
+    /// The contents that change a file in place, with their numbers.
+    pub(crate) fn edited(&self) -> impl Iterator<Item = (usize, &Content)> {
+        let all = self.contents.iter().enumerate();
+        all.filter_map(|(number, it)| Some((number, it.as_ref().filter(|it| Self::is_edited(it))?)))
     }
 
     pub(crate) fn create(&mut self, site: &mut Site<F>, path: &Path) -> Result<Staged> {
@@ -166,11 +184,23 @@ impl<F: Fs> Staging<F> {
             return self.discard(site, staged).map(|()| None);
         }
         site.fs.set_len(&file, seen.len)?;
-        let (stat, ranges) = (*seen, BTreeMap::new());
-        content.len = seen.len;
-        content.base =
-            Some(Base { stat, kept_len: seen.len, ranges, appended: 0, has_copy: false });
+        (content.len, content.base) = (seen.len, Some(Base::new(*seen, false)));
         Ok(Some(()))
+    }
+
+    /// Makes a new file an append to the one at its path, if it begins with all bytes of that.
+    pub(crate) fn append_to(
+        &mut self,
+        site: &mut Site<F>,
+        staged: Staged,
+        seen: &Stat,
+    ) -> Result<()> {
+        let (file, content) = self.open(site, staged)?;
+        let Some(old) = open_seen(site, &content.path, seen)? else { return Ok(()) };
+        if content.len >= seen.len && inode::has_same(&site.fs, [&old, &file], 0..seen.len)? {
+            content.base = Some(Base::new(*seen, true));
+        }
+        Ok(())
     }
 
     pub(crate) fn write(
@@ -197,7 +227,6 @@ impl<F: Fs> Staging<F> {
                 }
             }
             base.add(offset..end);
-            base.appended += end.saturating_sub(offset.max(base.stat.len));
         }
         if end > content.len {
             site.fs.set_len(&file, end)?;
@@ -252,27 +281,17 @@ impl<F: Fs> Staging<F> {
         Ok(Some(len))
     }
 
-    pub(crate) fn discard(&mut self, site: &Site<F>, staged: Staged) -> Result<()> {
+    pub(crate) fn discard(&mut self, site: &mut Site<F>, staged: Staged) -> Result<()> {
         let content = self.contents.get_mut(staged.0).and_then(Option::take).ok_or(Errno::BADF)?;
         self.open = None;
-        let area = site.area(content.area)?;
-        area.remove(data_name(staged.0))?;
-        area.remove(copy_name(staged.0))
-    }
-
-    /// Whether the old version is needed while this content is applied. An append with holes is not
-    /// plain, because appending would fill them.
-    pub(crate) fn needs_copy(&self, content: &Content) -> bool {
-        content.base.as_ref().is_some_and(|base| {
-            let added = content.len.saturating_sub(base.stat.len);
-            let is_plain = added == 0 || base.stat.len >= self.append_min && added <= base.appended;
-            !(base.is_whole() && is_plain)
-        })
+        site.area(content.area)?.remove(data_name(staged.0))?;
+        content.base.map_or(Ok(()), |_| site.remove_own_log(staged.0))
     }
 
     /// Whether the content differs from its base, or may.
     pub(crate) fn is_edited(content: &Content) -> bool {
-        content.base.as_ref().is_some_and(|it| !it.is_whole() || content.len != it.stat.len)
+        let differs = |it: &Base| it.is_complete || !it.is_whole() || content.len != it.stat.len;
+        content.base.as_ref().is_some_and(differs)
     }
 
     /// Makes edited content a file of its own. If its base has changed, that is a conflict later.
@@ -288,32 +307,6 @@ impl<F: Fs> Staging<F> {
         }
         if site.fs.stat(&old)?.is_unchanged(&base.stat) {
             (content.base, content.blank) = (None, content.len);
-        }
-        Ok(())
-    }
-
-    /// Copies the old versions that are needed. One that has changed is a conflict later.
-    pub(crate) fn copy_bases(&mut self, site: &mut Site<F>) -> Result<()> {
-        for number in 0..self.contents.len() {
-            if !self.contents[number].as_ref().is_some_and(|it| self.needs_copy(it)) {
-                continue;
-            }
-            let Some(Content { path, area, base: Some(base), .. }) = &mut self.contents[number]
-            else {
-                continue;
-            };
-            if base.has_copy {
-                continue;
-            }
-            let Some(old) = open_seen(site, path, &base.stat)? else { continue };
-            let area = site.area(*area)?;
-            area.remove(copy_name(number))?;
-            let copy = area.open(copy_name(number), Access::Create)?;
-            site.unsynced.add_directory(&area)?;
-            site.unsynced.add_open(&copy)?;
-            inode::copy_content(&site.fs, &old, &copy)?;
-            inode::describe_copy(&site.fs, &old, &copy)?;
-            base.has_copy = site.fs.stat(&old)?.is_unchanged(&base.stat);
         }
         Ok(())
     }

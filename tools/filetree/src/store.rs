@@ -1,13 +1,13 @@
 //! One user's kept versions and journals.
 
 use crate::change::Outcome;
-use crate::commit::Commit;
+use crate::commit::{self, Commit};
 use crate::entry::{
-    self, Entry, Info, Origin, Version, AREAS, FILES, INFO, JOURNAL, PROGRESS, SIZE,
+    self, Entry, Info, Origin, Version, AREAS, FILES, INFO, PROGRESS, SIZE, UNDO, UNDONE,
 };
 use crate::error::{Context, Error, Result};
 use crate::fs::{Fs, Real, Rename, Stat, Time};
-use crate::journal::{Journal, Phase, Progress};
+use crate::journal::Phase;
 use crate::site::Site;
 use crate::tree::{found, is_any, refusal, Tree};
 use rustix::io::Errno;
@@ -75,8 +75,8 @@ pub struct Recovered {
     pub id: String,
     /// Its origin.
     pub origin: Origin,
-    /// `None` if it had not been committed. After an error, and while the outcome has a `leftover`,
-    /// the next recovery returns it again.
+    /// `None` if it has changed nothing, or was undone without a trace. While the outcome has a
+    /// `leftover`, the next recovery returns it again, as it may after an error.
     pub result: Result<Option<Outcome>>,
 }
 
@@ -160,8 +160,30 @@ impl<F: Fs> Store<F> {
         Ok(ids)
     }
 
-    /// Completes the transactions that were interrupted after their commit, and deletes what others
-    /// have staged: all of them, or those in `top`. Running ones are left alone.
+    /// Makes the interrupted transactions of a job go back, because its results are given up.
+    /// Those of release 0.3.0 cannot, and are completed now instead of at some later time.
+    pub fn withdraw(&self, job: u32) -> Result<()> {
+        for id in self.ids()? {
+            let mark = || {
+                let found = self.interrupted(&id, None)?.filter(|it| it.1.origin.job == Some(job));
+                let Some((entry, info)) = found else { return Ok(None) };
+                if commit::can_go_back(&entry)? && entry.directory.stat(PROGRESS)?.is_some() {
+                    entry.rename(PROGRESS, UNDO)?;
+                }
+                Ok::<_, io::Error>(Some(info.origin.top))
+            };
+            match mark() {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
+                Err(error) => return Err(error).context("undo the update in", &self.path.join(id)),
+                // What this cannot do is left to the next recovery.
+                Ok(top) => drop(top.map(|it| self.recover(Some(&it)))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes or undoes the transactions that were interrupted in their commit, and deletes what
+    /// others have staged: all of them, or those in `top`. Running ones are left alone.
     pub fn recover(&self, top: Option<&Path>) -> Result<Vec<Recovered>> {
         let mut all = Vec::new();
         for id in self.ids()? {
@@ -175,14 +197,16 @@ impl<F: Fs> Store<F> {
             };
             let place = top.unwrap_or(&info.origin.top);
             let result = match self.reopen(entry, place).context("resume the update in", &path) {
-                Ok(Interrupted::Unreachable(_)) if top.is_some() => continue,
+                Ok(Interrupted::Unreachable(it)) if top.is_some() && !blocks(&it, &info, place) => {
+                    continue
+                }
                 Ok(Interrupted::Unreachable(_)) => {
                     Err(Errno::NOENT.into()).context("find the unfinished update of", place)
                 }
                 Ok(Interrupted::Uncommitted(mut site)) => {
                     site.close().map(|_| None).context("delete the staged files in", place)
                 }
-                Ok(Interrupted::Committed(commit)) => resume(*commit).map(Some),
+                Ok(Interrupted::Committed(commit)) => resume(*commit),
                 Err(error) => Err(error),
             };
             all.push(Recovered { id, origin: info.origin, result });
@@ -231,13 +255,10 @@ impl<F: Fs> Store<F> {
         if !site.reopen()? {
             return Ok(Interrupted::Unreachable(site.entry));
         }
-        let Some(progress) = site.entry.read::<Progress>(PROGRESS)? else {
-            return Ok(Interrupted::Uncommitted(Box::new(site)));
-        };
-        let journal = site.entry.read::<Journal>(JOURNAL)?;
-        let journal = journal.filter(|it| it.is_valid(site.area_count()));
-        let journal = journal.ok_or_else(|| entry::damaged(JOURNAL))?;
-        Ok(Interrupted::Committed(Box::new(Commit { site, journal, progress })))
+        Ok(match commit::progress_name(&site.entry)? {
+            Some(name) => Interrupted::Committed(Box::new(Commit::load(site, name)?)),
+            None => Interrupted::Uncommitted(Box::new(site)),
+        })
     }
 
     /// The directory of an entry from release 0.2.0, if it is the user's.
@@ -362,7 +383,8 @@ impl<F: Fs> Store<F> {
     /// When the transaction of an entry has ended, or else completed its last phase.
     fn ended(&self, id: &str) -> Option<Time> {
         let record = |name: &str| self.directory.stat(Path::new(id).join(name)).ok().flatten();
-        record(SIZE).or_else(|| record(PROGRESS)).map(|it| it.modified)
+        let undone = || record(UNDONE).map(|it| it.changed);
+        record(SIZE).or_else(|| record(PROGRESS)).map(|it| it.modified).or_else(undone)
     }
 
     /// Deletes the entries that `retention` no longer covers, and returns them. If one cannot be
@@ -404,18 +426,22 @@ impl<F: Fs> Store<F> {
     }
 }
 
-fn resume<F: Fs>(mut commit: Commit<F>) -> Result<Outcome> {
+/// Whether no other transaction may begin in `top`, although a part of it is missing. Otherwise the
+/// undoing of this one could later take back what that has written.
+fn blocks<F: Fs>(entry: &Entry<F>, info: &Info, top: &Path) -> bool {
+    let stat = Tree::at(&entry.directory.fs, top).and_then(|it| it.own_stat());
+    stat.is_ok_and(|it| it.identity == info.identity) && commit::can_go_back(entry).unwrap_or(false)
+}
+
+fn resume<F: Fs>(mut commit: Commit<F>) -> Result<Option<Outcome>> {
     let site = &mut commit.site;
     if commit.progress.phase < Phase::Done {
         site.recreate().context("write to", &site.path)?;
     }
-    // What the interrupted attempt has done counts as done, so it has to be durable. This includes
-    // versions that it has moved to the store.
-    site.unsynced.watch(&site.entry.directory).context("open", &site.path)?;
-    site.unsynced.add_everything();
-    // The first sync may report the error that ended that attempt. No data of it is trusted.
-    site.unsynced.sync().or_else(|_| site.unsynced.sync()).context("sync", &site.path)?;
-    Ok(commit.run(true)?.finish())
+    site.sync_all().context("sync", &site.path)?;
+    let outcome = commit.run(true)?.finish();
+    let is_news = outcome.is_applied || outcome.kept.is_some() || outcome.leftover.is_some();
+    Ok(is_news.then_some(outcome))
 }
 
 fn empty_earlier<F: Fs>(parent: &Tree<F>, directory: &Tree<F>, id: &str) -> io::Result<()> {

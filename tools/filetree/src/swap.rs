@@ -3,15 +3,15 @@
 //! A move decides by what it finds at the two names, so it can be repeated after a crash at any
 //! point. It never deletes the last name of a file: whatever leaves the user's name is in the slot
 //! afterwards. It examines that *after* the rename, and puts it back if another program has
-//! changed it since the check.
+//! changed it since the check, or has it open for writing.
 
 use crate::change::Problem;
-use crate::fs::{At, Bug, Fs, Rename, Stat};
+use crate::fs::{Access, At, Bug, Fs, Rename, Stat};
 use crate::journal::Move;
 use crate::site::Site;
 use crate::tree::{found, is_any, refusal, rename_new, stat_at};
 use rustix::io::Errno;
-use std::io::Result;
+use std::io::{Error, Result};
 
 pub(crate) type Verdict = Result<Option<Problem>>;
 
@@ -28,15 +28,32 @@ pub(crate) fn settle(verdict: Verdict) -> Verdict {
 }
 
 pub(crate) fn run<F: Fs>(site: &mut Site<F>, step: &Move) -> Verdict {
-    perform(site, step, false)
+    perform(site, step, |names| names.forward(step))
 }
 
-/// Puts an inode back at its name after its patch.
-pub(crate) fn reverse<F: Fs>(site: &mut Site<F>, cover: &Move) -> Verdict {
-    perform(site, &Move { old: cover.new, new: cover.old, ..cover.clone() }, true)
+/// Puts an inode back at the name that a cover of release 0.3.0 has taken during its patch.
+pub(crate) fn uncover<F: Fs>(site: &mut Site<F>, cover: &Move) -> Verdict {
+    let Some((old, new)) = cover.new.zip(cover.old) else { return Ok(None) };
+    perform(site, cover, |names| names.replace(&old, &new, true))
 }
 
-fn perform<F: Fs>(site: &mut Site<F>, step: &Move, is_patched: bool) -> Verdict {
+/// Takes a move back, if it was made. With `is_linked`, the new entry is only a further name of a
+/// file of the user's.
+pub(crate) fn undo<F: Fs>(site: &mut Site<F>, step: &Move, is_linked: bool) -> Verdict {
+    perform(site, step, |names| names.undo(step, is_linked))
+}
+
+/// Makes a move whose new version is in its slot, but no longer as it was staged. After a crash, a
+/// directory can be there with its entries, or a file that was changed just before it was taken.
+pub(crate) fn bring_back_used<F: Fs>(site: &mut Site<F>, step: &Move) -> Verdict {
+    perform(site, step, |names| names.end_exchange().and_then(|()| names.bring_back_used(step)))
+}
+
+fn perform<F: Fs>(
+    site: &mut Site<F>,
+    step: &Move,
+    work: impl FnOnce(&Names<'_, F>) -> Verdict,
+) -> Verdict {
     let area = site.area(step.area)?;
     let Some((parent, name)) = found(site.top.locate(&step.path))? else {
         return if step.new.is_none() { Ok(None) } else { CONFLICT };
@@ -45,14 +62,7 @@ fn perform<F: Fs>(site: &mut Site<F>, step: &Move, is_patched: bool) -> Verdict 
     site.unsynced.add_directory(&area)?;
     let (slot, spare) = (step.slot_name(), step.spare_name());
     let (name, slot, spare) = (parent.entry(name), area.entry(&slot), area.entry(&spare));
-    let names = Names { fs: &site.fs, name, slot, spare };
-    match (&step.old, &step.new) {
-        (Some(old), Some(new)) => names.replace(old, new, is_patched),
-        (None, Some(new)) => names.create(new),
-        (Some(old), None) if old.is_directory() => names.remove_directory(old),
-        (Some(old), None) => names.remove(old),
-        (None, None) => Ok(None),
-    }
+    work(&Names { site, fs: &site.fs, name, slot, spare })
 }
 
 fn is(found: Option<Stat>, wanted: &Stat) -> bool {
@@ -60,6 +70,7 @@ fn is(found: Option<Stat>, wanted: &Stat) -> bool {
 }
 
 struct Names<'a, F: Fs> {
+    site: &'a Site<F>,
     fs: &'a F,
     name: At<'a, F>,
     slot: At<'a, F>,
@@ -69,6 +80,78 @@ struct Names<'a, F: Fs> {
 impl<F: Fs> Names<'_, F> {
     fn stat(&self, at: At<'_, F>) -> Result<Option<Stat>> {
         stat_at(self.fs, at)
+    }
+
+    /// Why an entry may not lose its name, if it is not this version or has a writer.
+    fn obstacle(&self, at: At<'_, F>, version: &Stat) -> Verdict {
+        if !self.stat(at)?.is_some_and(|it| it.is_like(version)) {
+            return CONFLICT;
+        }
+        Ok((self.site.guards(version) && self.fs.has_writer(at)?).then_some(Problem::InUse))
+    }
+
+    fn forward(&self, step: &Move) -> Verdict {
+        match (&step.old, &step.new) {
+            (Some(old), Some(new)) => self.replace(old, new, false),
+            (None, Some(new)) => self.create(new),
+            (Some(old), None) if old.is_directory() => self.remove_directory(old),
+            (Some(old), None) => self.remove(old),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Whether an entry is a new version that nobody has used.
+    fn is_unused(&self, at: At<'_, F>, new: &Stat) -> Result<bool> {
+        let is_empty =
+            || Ok::<_, Error>(self.fs.list(&self.fs.open(at, Access::Path)?)?.is_empty());
+        Ok(self.obstacle(at, new)?.is_none() && (!new.is_directory() || is_empty()?))
+    }
+
+    fn bring_back_used(&self, step: &Move) -> Verdict {
+        match &step.new {
+            Some(new) if is(self.stat(self.slot)?, new) && !self.is_unused(self.slot, new)? => {
+                self.forward(step)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn undo(&self, step: &Move, is_linked: bool) -> Verdict {
+        self.end_exchange()?;
+        let (slot, present) = (self.stat(self.slot)?, self.stat(self.name)?);
+        // A rename by `link` and `unlink` was interrupted.
+        let is_twice = slot.is_some_and(|it| !it.is_directory() && is(present, &it));
+        let Some(new) = &step.new else {
+            return match slot {
+                Some(_) if is_twice => self.fs.unlink(self.slot).map(|()| None),
+                Some(_) => rename_new(self.fs, self.slot, self.name).map(|()| None),
+                None => Ok(None),
+            };
+        };
+        if !self.is_unused(self.name, new)? {
+            return Ok(None);
+        }
+        match (step.old, slot) {
+            (Some(_), Some(_)) if !is_twice => self.exchange()?,
+            (Some(_), _) => return Ok(None),
+            (None, _) if new.is_directory() => return self.remove_directory(new),
+            (None, Some(_)) if !is_twice => return Ok(None),
+            (None, _) => {
+                if is_twice {
+                    self.fs.unlink(self.slot)?;
+                }
+                self.fs.rename(self.name, self.slot, Rename::Replace)?;
+            }
+        }
+        // Another program may have changed or replaced it since the look.
+        match self.stat(self.slot)? {
+            Some(taken)
+                if !is(Some(taken), new) || !is_linked && !self.is_unused(self.slot, new)? =>
+            {
+                self.forward(&Move { new: Some(taken), ..step.clone() })
+            }
+            _ => Ok(None),
+        }
     }
 
     fn create(&self, new: &Stat) -> Verdict {
@@ -85,37 +168,38 @@ impl<F: Fs> Names<'_, F> {
     fn replace(&self, old: &Stat, new: &Stat, is_patched: bool) -> Verdict {
         self.end_exchange()?;
         if is(self.stat(self.slot)?, new) {
-            if !self.stat(self.name)?.is_some_and(|it| it.is_like(old)) {
-                return CONFLICT;
+            if let Some(problem) = self.obstacle(self.name, old)? {
+                return Ok(Some(problem));
             }
             self.exchange()?;
         }
-        if self.stat(self.slot)?.is_some_and(|it| it.is_like(old))
-            || self.fs.has_bug(Bug::IgnoreRace)
-        {
+        let problem = self.obstacle(self.slot, old)?;
+        if problem.is_none() || self.fs.has_bug(Bug::IgnoreRace) {
             return Ok(None);
         }
         // After a crash, the user may have gone on to work with the new version, which then stays.
-        let present = self.stat(self.name)?;
-        let is_unused = present.is_some_and(|it| it.is_like(new)) || is_patched && is(present, new);
+        let is_unused = self.obstacle(self.name, new)?.is_none()
+            || is_patched && is(self.stat(self.name)?, new);
         if is_unused && self.stat(self.slot)?.is_some() {
             self.exchange()?;
         }
-        CONFLICT
+        Ok(problem)
     }
 
     fn remove(&self, old: &Stat) -> Verdict {
         if self.stat(self.slot)?.is_none() {
-            match self.stat(self.name)? {
-                None => return Ok(None),
-                Some(present) if !present.is_like(old) => return CONFLICT,
-                Some(_) => self.fs.rename(self.name, self.slot, Rename::Replace)?,
+            if self.stat(self.name)?.is_none() {
+                return Ok(None);
+            }
+            match self.obstacle(self.name, old)? {
+                None => self.fs.rename(self.name, self.slot, Rename::Replace)?,
+                problem => return Ok(problem),
             }
         }
-        if self.stat(self.slot)?.is_some_and(|it| it.is_like(old)) {
-            return Ok(None);
+        match self.obstacle(self.slot, old)? {
+            None => Ok(None),
+            problem => rename_new(self.fs, self.slot, self.name).and(Ok(problem)),
         }
-        rename_new(self.fs, self.slot, self.name).and(CONFLICT)
     }
 
     fn remove_directory(&self, old: &Stat) -> Verdict {

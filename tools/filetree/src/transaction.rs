@@ -4,7 +4,7 @@ use crate::change::{Change, Outcome, Staged};
 use crate::commit::Commit;
 use crate::entry::{Entry, Info, Origin, JOURNAL, PROGRESS};
 use crate::error::{Context, Error, Result};
-use crate::fs::{Bug, Fs, Kind, Real, Stat};
+use crate::fs::{Bug, Fs, Identity, Kind, Real, Stat};
 use crate::journal::{is_valid_path, Journal, Phase, Progress};
 use crate::plan::{self, Planner};
 use crate::site::Site;
@@ -12,23 +12,27 @@ use crate::staging::Staging;
 use crate::store::Store;
 use crate::tree::Tree;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 /// How a transaction treats conflicts and appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// Whether one problem that is found before the commit prevents all changes.
+    /// Whether one problem prevents all changes, and recovery undoes an interrupted commit.
     pub is_all_or_nothing: bool,
     /// Whether the new versions that cannot be applied go to [`crate::names::CONFLICTS`].
     pub sets_aside: bool,
-    /// A file of at least this length is appended to without a copy.
+    /// Of a file of at least this length, an edit in place keeps only the bytes that it destroys,
+    /// so an append keeps nothing.
     pub append_min: u64,
+    /// Whether an edit that destroys bytes keeps the whole file nevertheless, or else fails.
+    pub keeps_whole: bool,
 }
 
 impl Options {
     /// For a caller that keeps the source of the changes until all can be applied.
     pub fn all_or_nothing() -> Self {
-        Self { is_all_or_nothing: true, sets_aside: false, append_min: 8 << 20 }
+        Self { is_all_or_nothing: true, sets_aside: false, append_min: 8 << 20, keeps_whole: false }
     }
 
     /// Applies what can be applied, and sets the rest aside.
@@ -59,7 +63,7 @@ impl<F: Fs> Transaction<F> {
         let identity = top.own_stat().context("examine", &path)?.identity;
         let info = Info { origin, time: fs.now(), identity };
         let entry = Entry::create(&store.directory, &info).context("write to", &store.path)?;
-        let (site, staging) = (Site::new(top, &path, entry), Staging::new(options.append_min));
+        let (site, staging) = (Site::new(top, &path, entry), Staging::new());
         Ok(Self { site, staging, options, withheld: Vec::new(), is_poisoned: false })
     }
 
@@ -107,16 +111,15 @@ impl<F: Fs> Transaction<F> {
     /// stay needs a [`crate::New::File`] with the result. It reads as the old content until it is
     /// written to.
     ///
-    /// This is [`Transaction::create_from`] if the file system has no hard links, or if new
-    /// versions are set aside, which takes all of their content. The result is also a new inode if
-    /// the changes give it a further name.
+    /// This is [`Transaction::create_from`] if the file system has no hard links, and so no lasting
+    /// inode numbers, or if new versions are set aside, which takes all of their content. The
+    /// result is also a new inode if the changes give it a further name.
     pub fn edit(&mut self, path: &Path, seen: &Stat) -> Result<Staged> {
-        let (staged, sets_aside) = (self.create(path)?, self.options.sets_aside);
-        self.stage(path, |staging, site| {
-            match !sets_aside && staging.has_links(site, staged)? {
-                true => staging.base_on(site, staged, seen),
-                false => staging.seed(site, staged, path, seen),
-            }
+        let staged = self.create(path)?;
+        let is_new = self.options.sets_aside || self.site.fs.has_bug(Bug::IgnoreOpenFiles);
+        self.stage(path, |staging, site| match !is_new && staging.has_links(site, staged)? {
+            true => staging.base_on(site, staged, seen),
+            false => staging.seed(site, staged, path, seen),
         })?;
         Ok(staged)
     }
@@ -151,10 +154,21 @@ impl<F: Fs> Transaction<F> {
         self.stage(&path, |staging, site| staging.discard(site, staged).map(Some))
     }
 
+    /// Fails unless there is room for these further writes, and for their commit.
+    pub fn check_room(&mut self, writes: impl Iterator<Item = (Staged, Range<u64>)>) -> Result<()> {
+        self.stage("".as_ref(), |staging, site| staging.check_room(site, writes).map(|_| Some(())))
+    }
+
+    /// Lets the commit replace or remove a file that the caller has open, but does not write to.
+    pub fn disregard_writers(&mut self, file: Identity) {
+        self.site.unguarded.insert(file);
+    }
+
     /// Does now what a commit would have to do for the files that are staged so far.
     pub fn sync(&mut self) -> Result<()> {
+        let options = self.options;
         self.stage("".as_ref(), |staging, site| {
-            staging.copy_bases(site)?;
+            staging.save_old(site, &options, false)?;
             sync_data(site).map(Some)
         })
     }
@@ -180,7 +194,8 @@ impl<F: Fs> Transaction<F> {
 
     /// Makes the changes, durably. They can be in any order, with one for each path.
     ///
-    /// After an error, either nothing has changed, or [`Store::recover`] completes the changes.
+    /// After an error, nothing has changed, unless undoing has failed too. [`Store::recover`] then
+    /// leaves either no changes or all, and never makes further ones of an all-or-nothing commit.
     pub fn apply(mut self, changes: Vec<Change>) -> Result<Applied<F>> {
         let (journal, progress) = match self.prepare(changes) {
             Ok((Some(journal), progress)) => (journal, progress),
@@ -198,13 +213,15 @@ impl<F: Fs> Transaction<F> {
         };
         if let Err(error) = self.site.entry.write(PROGRESS, &progress) {
             let error = Err(error).context("write the journal for", &self.site.path);
-            if matches!(self.site.entry.directory.stat(PROGRESS), Ok(None)) {
+            // No step has been made, so this needs no undoing once the record is gone for good.
+            let directory = &self.site.entry.directory;
+            if directory.remove(PROGRESS).and_then(|()| directory.sync()).is_ok() {
                 let _ = self.abort();
             }
             return error;
         }
         drop(self.staging);
-        Commit { site: self.site, journal, progress }.run(false)
+        Commit { site: self.site, journal, progress, goes_back: false, earlier: None }.run(false)
     }
 
     /// Makes all durable that the commit needs. There is no journal if nothing is to be applied.
@@ -213,13 +230,16 @@ impl<F: Fs> Transaction<F> {
         if let Some(path) = plan::invalid(&changes, &self.staging) {
             return Err(Error::Invalid(self.site.path.join(path)));
         }
+        let options = self.options;
         self.stage("".as_ref(), |staging, site| {
             plan::detach_renamed(site, staging, &changes)?;
-            staging.copy_bases(site).map(Some)
+            plan::append_to_open(site, staging, &changes)?;
+            staging.save_old(site, &options, true).map(Some)
         })?;
         let planner = Planner::new(&mut self.site, &mut self.staging, &changes);
         let (journal, problems) = planner.plan(self.options)?;
-        let progress = Progress { phase: Phase::Move, problems, covered: Vec::new() };
+        let phase = journal.as_ref().map_or(Phase::Done, |it| it.phase_after(None));
+        let progress = Progress { phase, problems, patched: Vec::new() };
         let Some(mut journal) = journal else { return Ok((None, progress)) };
         journal.withheld.clone_from(&self.withheld);
         let site = &mut self.site;

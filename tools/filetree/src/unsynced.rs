@@ -89,6 +89,16 @@ impl<F: Fs> Unsynced<F> {
         Ok(())
     }
 
+    /// Syncs everything. The first sync of each file system may report the error that has ended an
+    /// earlier attempt, whose data is not trusted anyway.
+    pub(crate) fn sync_after_failure(&mut self) -> Result<()> {
+        self.add_everything();
+        let sync = |volume: &Arc<F::Handle>| self.fs.sync_volume(volume);
+        self.volumes.values().try_for_each(|it| sync(it).or_else(|_| sync(it)))?;
+        self.forget();
+        Ok(())
+    }
+
     pub(crate) fn forget(&mut self) {
         self.handles.clear();
         self.is_everything = false;

@@ -39,5 +39,5 @@ pub use repository::{outside_repository, OutsideRepository};
 pub use results::pull;
 pub use scan::is_encrypted;
 pub use sources::push;
-pub use state::{lock_kept_versions, state_directory};
+pub use state::{lock_kept_versions, state_directory, withdraw};
 pub use workspace::{Workspace, Workspaces};

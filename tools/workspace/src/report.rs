@@ -133,6 +133,7 @@ impl Report {
             other: outcome.aside.as_ref().map(|aside| aside.join(&path)),
             reason: match problem {
                 Problem::Conflict => Reason::Conflict,
+                Problem::InUse => Reason::InUse,
                 Problem::NotEmpty => Reason::NotEmpty,
                 Problem::Refused(errno) => {
                     Reason::Failed(io::Error::from_raw_os_error(errno).kind())
@@ -178,6 +179,8 @@ pub(crate) enum Reason {
     NotEmpty,
     #[error("kept: it was also changed here while the job ran")]
     Conflict,
+    #[error("kept: a program here has it open for writing")]
+    InUse,
     #[error("not created: it or its directory was removed or moved here while the job ran")]
     Gone,
     #[error(

@@ -35,6 +35,16 @@ pub fn lock_kept_versions(state: &Path) -> Option<File> {
     file.lock().is_ok().then_some(file)
 }
 
+/// Ensures that no recovery completes an interrupted pull of this job's results, which its user
+/// is about to discard.
+pub fn withdraw(state: &Path, job: u32) -> Result<(), Error> {
+    if !state.join(KEPT).exists() {
+        return Ok(());
+    }
+    let (store, _turn) = (kept_versions(state)?, lock_kept_versions(state));
+    Ok(store.withdraw(job)?)
+}
+
 /// Completes a pull into `dir` that a crash has interrupted.
 pub(crate) fn recover(state: &Path, dir: &Path) -> Result<Vec<Outcome>, Error> {
     if !state.join(KEPT).exists() {

@@ -1,6 +1,7 @@
 //! The kernel's file systems.
 
-use super::{Access, At, Fs, Rename, Stat, Time};
+use super::{writers, Access, At, Bug, Fs, Rename, Stat, Time};
+use crate::capacity::Capacity;
 use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Timespec, Uid, CWD};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::cell::Cell;
@@ -23,17 +24,24 @@ const DEVICE_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub struct Real {
     uid: u32,
+    bug: Option<Bug>,
 }
 
 impl Real {
     /// For the effective user of this process.
     pub fn current() -> Self {
-        Self { uid: rustix::process::geteuid().as_raw() }
+        Self::acting_as(rustix::process::geteuid().as_raw())
     }
 
     /// For a thread that makes every call with the file system UID `uid`. This does not set it.
     pub fn acting_as(uid: u32) -> Self {
-        Self { uid }
+        Self { uid, bug: None }
+    }
+
+    /// For a simulation that plants a mistake.
+    #[must_use]
+    pub fn with_bug(self, bug: Option<Bug>) -> Self {
+        Self { bug, ..self }
     }
 
     /// What [`Fs::stat`] makes of the metadata of this handle.
@@ -100,6 +108,23 @@ impl Fs for Real {
             Err(Errno::NOSYS) => Ok((0, fs::fstat(handle)?.st_dev)),
             Err(error) => Err(error.into()),
         }
+    }
+
+    fn room(&self, handle: &File) -> Option<u64> {
+        let it = Capacity::of(handle).ok().filter(|it| it.total > 0)?;
+        Some(if self.uid == 0 { it.total.saturating_sub(it.used) } else { it.available })
+    }
+
+    fn has_writer(&self, at: At<'_, Self>) -> Result<bool> {
+        let pinned = self.open(at, Access::Path)?;
+        let meta = pinned.metadata()?;
+        if !meta.is_file() {
+            return Ok(false);
+        }
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = fs::open(path_of(&pinned), flags, Mode::empty());
+        let known = file.ok().and_then(|it| writers::by_lease(&it.into()));
+        Ok(known.unwrap_or_else(|| writers::by_search((meta.dev(), meta.ino()))))
     }
 
     fn list(&self, directory: &File) -> Result<Vec<OsString>> {
@@ -275,5 +300,9 @@ impl Fs for Real {
     fn now(&self) -> Time {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         (now.as_secs().cast_signed(), now.subsec_nanos().into())
+    }
+
+    fn has_bug(&self, bug: Bug) -> bool {
+        self.bug == Some(bug)
     }
 }

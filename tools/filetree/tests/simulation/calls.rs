@@ -36,6 +36,7 @@ impl Drop for Handle {
     fn drop(&mut self) {
         let inode = &mut self.machine.disk.borrow_mut().inodes[self.id];
         inode.opens -= 1;
+        inode.writers -= u32::from(matches!(self.access, Access::Write | Access::Create));
         inode.is_locked &= !self.has_lock.get();
     }
 }
@@ -58,9 +59,18 @@ impl Process {
         Ok(self.disk())
     }
 
+    /// Runs a call that overwrites bytes of a file, or cuts them off.
+    fn overwriting(&self, file: &Handle, call: impl FnOnce() -> Result<()>) -> Result<()> {
+        let outer = self.machine.overwritten.replace(Some(file.id));
+        let result = call();
+        self.machine.overwritten.set(outer.filter(|_| !self.is_tested));
+        result
+    }
+
     fn handle(&self, disk: &mut Disk, id: Id, access: Access) -> Handle {
         let inode = &mut disk.inodes[id];
         inode.opens += 1;
+        inode.writers += u32::from(matches!(access, Access::Write | Access::Create));
         Handle {
             machine: self.machine.clone(),
             id,
@@ -208,6 +218,11 @@ impl Fs for Process {
         Ok((volume, volume))
     }
 
+    fn has_writer(&self, at: At<'_, Self>) -> Result<bool> {
+        let disk = self.call(Class::Read, at.0, &("lease", at.1))?;
+        Ok(disk.inodes[self.find(&disk, at)?].writers > 0)
+    }
+
     fn list(&self, directory: &Handle) -> Result<Vec<OsString>> {
         let disk = self.call(Class::Read, directory, &"list")?;
         let inode = &disk.inodes[self.find(&disk, (directory, ".".as_ref()))?];
@@ -308,7 +323,7 @@ impl Fs for Process {
     }
 
     fn write(&self, file: &Handle, offset: u64, bytes: &[u8]) -> Result<()> {
-        self.write_at(file, Some(offset), bytes)
+        self.overwriting(file, || self.write_at(file, Some(offset), bytes))
     }
 
     fn append(&self, file: &Handle, bytes: &[u8]) -> Result<()> {
@@ -316,7 +331,8 @@ impl Fs for Process {
     }
 
     fn set_len(&self, file: &Handle, len: u64) -> Result<()> {
-        let mut disk = self.call(Class::Change, file, &("truncate", len))?;
+        self.overwriting(file, || self.call(Class::Change, file, &("truncate", len)).map(drop))?;
+        let mut disk = self.disk();
         require(file.access != Access::Path, Errno::BADF)?;
         require(file.access != Access::Read, Errno::INVAL)?;
         disk.modify(file.id).set_len(len as usize);
@@ -324,9 +340,15 @@ impl Fs for Process {
     }
 
     fn punch(&self, file: &Handle, offset: u64, len: u64) -> Result<()> {
-        let mut disk = self.call(Class::Change, file, &("punch", offset, len))?;
+        let what = ("punch", offset, len);
+        self.overwriting(file, || self.call(Class::Change, file, &what).map(drop))?;
+        let mut disk = self.disk();
         require(matches!(file.access, Access::Write | Access::Create), Errno::BADF)?;
         require(len > 0, Errno::INVAL)?;
+        if self.is_tested && !disk.features(file.id).holes {
+            // The write of zeros that follows takes the place of this call.
+            self.machine.overwritten.set(Some(file.id));
+        }
         require(disk.features(file.id).holes, Errno::OPNOTSUPP)?;
         let inode = disk.modify(file.id);
         let len = inode.cached.bytes.len().saturating_sub(offset as usize).min(len as usize);

@@ -110,6 +110,7 @@ pub(crate) struct Inode {
     pub(crate) errors: Errors,
     pub(crate) links: u32,
     pub(crate) opens: u32,
+    pub(crate) writers: u32,
     pub(crate) is_locked: bool,
 }
 
@@ -218,7 +219,22 @@ impl Disk {
 
     pub(crate) fn tick(&mut self) -> Time {
         self.clock += 1;
-        (1_800_000_000 + (self.clock / 1000).cast_signed(), (self.clock % 1000 * 1_000_000) as i64)
+        Self::time_of(self.clock)
+    }
+
+    pub(crate) fn time_of(ticks: u64) -> Time {
+        (1_800_000_000 + (ticks / 1000).cast_signed(), (ticks % 1000 * 1_000_000) as i64)
+    }
+
+    /// Stores an inode of a sample. The next power cut counts its links.
+    pub(crate) fn load(&mut self, id: Id, inode: (usize, Identity, Kind), state: State) {
+        while self.inodes.len() <= id {
+            self.allocate(0, Kind::File, 0, 0);
+        }
+        while self.tick() <= state.meta.changed {}
+        let it = &mut self.inodes[id];
+        (it.volume, it.identity, it.kind) = inode;
+        (it.cached, it.stored, it.is_modified) = (state.clone(), state, false);
     }
 
     /// Returns an inode whose attributes are about to change.
@@ -259,6 +275,7 @@ impl Disk {
             errors: Errors::default(),
             links: 0,
             opens: 0,
+            writers: 0,
             is_locked: false,
         });
         self.inodes.len() - 1

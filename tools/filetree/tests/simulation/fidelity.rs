@@ -159,7 +159,7 @@ fn a_failed_sync_leaves_pages_that_no_later_sync_writes() {
         let file = fs.open((&fs.root()?, "file".as_ref()), Access::Create)?;
         fs.write(&file, 0, b"1234")?;
         let faults = [(Fault::WriteError, 0)];
-        assert!(fs.with_faults(&faults, Box::new(|| ()), || fs.sync(&file)).0.is_err());
+        assert!(fs.with_faults(&faults, Box::new(|_| ()), || fs.sync(&file)).0.is_err());
         fs.sync(&file)?;
         let mut bytes = [0; 4];
         fs.read(&file, 0, &mut bytes)?;

@@ -17,6 +17,10 @@ pub(crate) enum Promise {
     NoLoss,
     /// The user's own change stays in the top.
     UserWins,
+    /// So does what a program writes later to a file that it has open.
+    Received,
+    /// A commit that fails changes nothing, and recovery adds nothing to an all-or-nothing one.
+    AllOrNothing,
     /// Each entry is its old or its new version.
     OldOrNew,
     /// What an outcome says survives a power cut, so the job's copy may be deleted if it allows.
@@ -77,7 +81,7 @@ impl Judge<'_> {
 
     /// The states that the library documents for the time between a failure and its recovery.
     fn is_in_transit(&self, path: &str, found: Option<&Version>) -> bool {
-        let Scenario { base, wanted, features, options, .. } = self.scenario;
+        let Scenario { base, wanted, features, .. } = self.scenario;
         let (old, new) = (base.version(path), wanted.version(path));
         let Some(found) = found else {
             let changes_type = base.is_directory(path) != wanted.is_directory(path);
@@ -85,15 +89,30 @@ impl Judge<'_> {
                 && (!features.exchange || changes_type);
         };
         let has_content = |it: &Version| (it.kind, &it.bytes) == (found.kind, &found.bytes);
-        let is_appended = |old: &Version| {
-            let mut files = wanted.nodes.values().filter(|it| Some(it.id) == base.id(path));
-            old.bytes.len() as u64 >= options.append_min
-                && found.bytes.starts_with(&old.bytes)
-                && files.any(|it| it.version.bytes.starts_with(&old.bytes))
-        };
+        let is_torn = found.kind == Kind::File && self.scenario.is_patched(path);
         // No system call sets several attributes at once.
         (found.kind == Kind::Directory || self.scenario.is_edited(path))
-            && (old.into_iter().chain(new).any(has_content) || old.is_some_and(is_appended))
+            && (is_torn || old.into_iter().chain(new).any(has_content))
+    }
+
+    /// A changed entry that is not its version in `side`, although the user has left it alone.
+    fn differing(&self, side: &Tree) -> Option<&String> {
+        let (tree, Scenario { changed, withheld, .. }) = (self.tree(TOP), self.scenario);
+        let is_left = |path: &str| {
+            !self.is_affected(path) && !self.user.touched.iter().any(|it| is_within(it, path))
+        };
+        let mut paths = changed.iter().filter(|it| withheld.as_ref() != Some(*it) && is_left(it));
+        paths.find(|it| tree.version(it) != side.version(it))
+    }
+
+    pub(crate) fn is_all_new(&self) -> bool {
+        self.differing(&self.scenario.wanted).is_none()
+    }
+
+    pub(crate) fn unchanged(&self) -> Verdict {
+        let path = self.differing(&self.scenario.base);
+        promise!(AllOrNothing, path.is_none(), "{path:?} has changed");
+        Ok(())
     }
 
     pub(crate) fn old_or_new(&self, is_recovered: bool) -> Verdict {
@@ -211,6 +230,10 @@ impl Judge<'_> {
         Ok(())
     }
 
+    fn is_beyond_repair(&self, path: &str) -> bool {
+        self.scenario.keeps_parts() && self.scenario.is_patched(path) && self.is_affected(path)
+    }
+
     /// Returns what the user can get back from the store.
     fn restored(&self, store: &Store<Process>) -> Verdict<Tree> {
         let fs = self.fs.observer();
@@ -223,7 +246,13 @@ impl Judge<'_> {
             make(&restored, &kept.id);
             let into = join("/restored", &kept.id);
             let outcome = succeeds(store.restore(&kept.id, Path::new(&into), &[], false))?;
-            promise!(NoLoss, outcome.is_complete(), "a restore has ended with {outcome:?}");
+            // Of a large file, the store has only the bytes that an edit has destroyed.
+            let is_excused = outcome.problems.iter().all(|it| self.is_beyond_repair(text(&it.0)));
+            promise!(
+                NoLoss,
+                outcome.is_applied && is_excused,
+                "a restore has ended with {outcome:?}"
+            );
         }
         Ok(self.tree("/restored"))
     }
@@ -241,6 +270,10 @@ impl Judge<'_> {
             let is_owed =
                 it.author != Author::Job || is_dropped && self.scenario.wanted.contains(&it.bytes);
             let is_safe = is_there || kept.contains(&it.bytes) || aside.contains(&it.bytes);
+            promise!(Received, is_there || !matches!(it.author, Author::Writer(_)), "{bytes}");
+            let mut old =
+                self.scenario.base.nodes.iter().filter(|old| old.1.version.bytes == it.bytes);
+            let is_owed = is_owed && !old.any(|it| self.is_beyond_repair(it.0));
             promise!(NoLoss, !is_owed || is_safe, "{bytes} is lost");
             let is_displaced = matches!(it.author, Author::User(_)) && !is_there;
             promise!(UserWins, !is_displaced, "{bytes} is only in the store");

@@ -36,6 +36,8 @@ pub(crate) enum Fault {
     LostWrite,
     /// Another program runs before this call.
     Race,
+    /// Another program opens a file before this call, and writes to it later.
+    Open,
 }
 
 impl Fault {
@@ -46,7 +48,7 @@ impl Fault {
             }
             Self::ReadError => class == Class::Read,
             Self::Full => matches!(class, Class::Allocate | Class::Sync),
-            Self::Race => true,
+            Self::Race | Self::Open => true,
         }
     }
 }
@@ -65,11 +67,15 @@ pub(crate) struct Faults {
     calls: usize,
 }
 
+type OtherProgram = Box<dyn FnMut(Fault)>;
+
 pub(crate) struct Machine {
     pub(crate) disk: RefCell<Disk>,
     pub(crate) rng: RefCell<Rng>,
     faults: RefCell<Faults>,
-    other_program: RefCell<Option<Box<dyn FnMut()>>>,
+    other_program: RefCell<Option<OtherProgram>>,
+    /// The file whose bytes the present call overwrites or cuts off.
+    pub(crate) overwritten: Cell<Option<Id>>,
     pub(crate) bug: Option<Planted>,
     pub(crate) is_traced: Cell<bool>,
 }
@@ -91,6 +97,7 @@ impl Process {
             rng: Rng::new(seed).into(),
             faults: RefCell::default(),
             other_program: RefCell::default(),
+            overwritten: None.into(),
             bug,
             is_traced: false.into(),
         });
@@ -125,7 +132,7 @@ impl Process {
     pub(crate) fn with_faults<T>(
         &self,
         planned: &[Injection],
-        other_program: Box<dyn FnMut()>,
+        other_program: OtherProgram,
         work: impl FnOnce() -> T,
     ) -> (T, Faults) {
         self.machine.faults.replace(Faults { planned: planned.into(), ..Faults::default() });
@@ -167,8 +174,8 @@ impl Process {
                 Fault::LostWrite => {
                     self.disk().fail_writes(&mut self.machine.rng.borrow_mut(), |_, _| true);
                 }
-                Fault::Race => {
-                    self.machine.other_program.borrow_mut().iter_mut().for_each(|it| it());
+                Fault::Race | Fault::Open => {
+                    self.machine.other_program.borrow_mut().iter_mut().for_each(|it| it(fault));
                 }
             }
         }

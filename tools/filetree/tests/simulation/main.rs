@@ -11,6 +11,7 @@ mod judge;
 mod machine;
 mod planted;
 mod program;
+mod released;
 mod scenario;
 mod tree;
 mod trial;
@@ -25,16 +26,20 @@ use trial::{sweep, Coverage};
 const QUICK_SEEDS: u64 = 100;
 
 /// The rare cases that a batch has to reach.
-const SOMETIMES: [&str; 10] = [
+const SOMETIMES: [&str; 14] = [
     "complete despite a fault",
     "conflict",
     "directory not empty",
     "edit before recovery",
+    "failed and unchanged",
     "fault in a retry",
+    "in use",
     "kept",
+    "late write",
     "leftover",
     "nothing applied",
     "set aside",
+    "withdrawn",
     "withheld",
 ];
 
@@ -74,6 +79,8 @@ fn every_planted_bug_is_found() {
         (Planted::Library(Bug::UnsyncedData), Promise::OldOrNew),
         (Planted::Library(Bug::IgnoreRace), Promise::NoLoss),
         (Planted::Library(Bug::UnsyncedKeep), Promise::NoLoss),
+        (Planted::Library(Bug::IgnoreOpenFiles), Promise::Received),
+        (Planted::Library(Bug::ForwardOnly), Promise::AllOrNothing),
         (Planted::UnsyncedJournal, Promise::Completes),
         (Planted::UnsyncedStoreNames, Promise::NoLoss),
         (Planted::UnsyncedTopNames, Promise::Delivered),

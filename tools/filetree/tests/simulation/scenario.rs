@@ -120,6 +120,7 @@ impl Scenario {
         let mut options = if rng.coin() { Options::all_or_nothing() } else { Options::per_entry() };
         options.sets_aside &= !rng.one_in(3);
         options.append_min = rng.pick(&[1, u64::MAX]);
+        options.keeps_whole = rng.one_in(4);
         Self {
             seed,
             disk,
@@ -134,6 +135,18 @@ impl Scenario {
             withheld,
             results,
         }
+    }
+
+    /// Whether the transaction writes to the inode of the user's that has this name.
+    pub(crate) fn is_patched(&self, path: &str) -> bool {
+        self.base.id(path).is_some_and(|it| self.edited.contains(&it))
+            && self.features.links
+            && !self.options.sets_aside
+    }
+
+    /// Whether a kept version can be a part, which only a restore makes whole.
+    pub(crate) fn keeps_parts(&self) -> bool {
+        self.options.append_min == 1 && !self.options.keeps_whole && !self.edited.is_empty()
     }
 
     /// Whether the job has changed in place an inode that has or had this name.

@@ -5,18 +5,19 @@ use crate::judge::{succeeds, Broken, Judge, Verdict};
 use crate::machine::{Fault, Injection, Process};
 use crate::planted::Planted;
 use crate::scenario::Scenario;
+use crate::tree::STORE;
 use crate::user::User;
-use holon_filetree::{Outcome, Problem};
+use holon_filetree::{Outcome, Problem, Store};
 use holon_simkit::Rng;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-const FAULTS: [Fault; 16] = {
-    use Fault::{Full, Kill, LostWrite, PowerCut, Race, ReadError, WriteError};
+const FAULTS: [Fault; 18] = {
+    use Fault::{Full, Kill, LostWrite, Open, PowerCut, Race, ReadError, WriteError};
     [
         PowerCut, PowerCut, PowerCut, Kill, Kill, WriteError, WriteError, Full, LostWrite,
-        ReadError, Race, Race, PowerCut, Kill, Full, LostWrite,
+        ReadError, Race, Race, PowerCut, Kill, Full, LostWrite, Open, Open,
     ]
 };
 
@@ -42,6 +43,8 @@ struct Trial<'a> {
     rng: Rng,
     /// Whether an outcome has allowed the job's copy to be deleted.
     is_dropped: bool,
+    /// Whether the last attempt has returned an error.
+    has_failed: bool,
     coverage: &'a mut Coverage,
 }
 
@@ -60,11 +63,22 @@ impl<'a> Trial<'a> {
         for _ in 0..rng.pick(&[0, 0, 0, 1, 1, 2]) {
             user.act(&fs, if is_spared { &[] } else { &scenario.changed });
         }
+        if rng.one_in(10) {
+            user.open(&fs, scenario);
+        }
         let mut rng = Rng::new(rng.draw() ^ step as u64);
         user.reseed(rng.draw());
         fs.machine.rng.replace(Rng::new(rng.draw()));
         coverage.trials += 1;
-        Self { scenario, fs, user: Rc::new(user.into()), rng, is_dropped: false, coverage }
+        Self {
+            scenario,
+            fs,
+            user: Rc::new(user.into()),
+            rng,
+            is_dropped: false,
+            has_failed: false,
+            coverage,
+        }
     }
 
     fn judge<T>(&self, fs: &Process, check: impl FnOnce(Judge<'_>) -> T) -> T {
@@ -75,10 +89,17 @@ impl<'a> Trial<'a> {
     fn attempt(&mut self, faults: &[Injection]) -> Verdict<(Vec<Fault>, Option<Outcome>)> {
         let since = self.user.borrow().touched.len();
         let (user, fs, scenario) = (self.user.clone(), self.fs.clone(), Rc::clone(self.scenario));
-        let race = Box::new(move || user.borrow_mut().interfere(&fs, &scenario));
+        let race = Box::new(move |fault| match fault {
+            Fault::Open => user.borrow_mut().open(&fs, &scenario),
+            _ => user.borrow_mut().interfere(&fs, &scenario),
+        });
         let (result, faults) =
             self.fs.with_faults(faults, race, || deliver(&self.fs, self.scenario));
         self.fs.trace(format_args!("RESULT {result:?}"));
+        if faults.met.contains(&Fault::PowerCut) {
+            self.user.borrow_mut().close(&self.fs, self.scenario, false);
+        }
+        self.has_failed = result.is_err();
         let is_healthy = faults.met.is_empty() && !faults.has_late_error;
         let result = if is_healthy { Ok(succeeds(result)?) } else { result };
         let outcome = result.ok().filter(|_| !faults.is_dead);
@@ -103,6 +124,7 @@ impl<'a> Trial<'a> {
             ("complete despite a fault", outcome.is_complete() && !met.is_empty()),
             ("conflict", has(Problem::Conflict)),
             ("directory not empty", has(Problem::NotEmpty)),
+            ("in use", has(Problem::InUse)),
             ("kept", outcome.kept.is_some()),
             ("leftover", outcome.leftover.is_some()),
             ("nothing applied", !outcome.is_applied),
@@ -116,8 +138,46 @@ impl<'a> Trial<'a> {
     /// A fault for the recovery, or for the attempt that follows it.
     fn any_fault(&mut self) -> Injection {
         let (fault, range) = (self.rng.pick(&FAULTS), self.rng.pick(&[4, 12, 40]));
-        let factor = if matches!(fault, Fault::Race | Fault::ReadError) { 4 } else { 1 };
+        let factor =
+            if matches!(fault, Fault::Race | Fault::Open | Fault::ReadError) { 4 } else { 1 };
         (fault, self.rng.index(range * factor))
+    }
+
+    fn write_late(&mut self) {
+        let has_written = self.user.borrow_mut().close(&self.fs, self.scenario, true);
+        self.coverage.note("late write", has_written);
+    }
+
+    /// Checks a first attempt, and what a recovery would make of it.
+    fn all_or_nothing(&mut self, met: &[Fault], outcome: Option<&Outcome>) -> Verdict {
+        use Fault::{LostWrite, ReadError, WriteError};
+        let is_once = matches!(met, [WriteError | ReadError | LostWrite]);
+        if outcome.map_or(is_once && self.has_failed, |it| !it.is_applied) {
+            self.coverage.note("failed and unchanged", outcome.is_none());
+            return self.judge(&self.fs, |it| it.unchanged());
+        }
+        if outcome.is_some() || !self.user.borrow().touched.is_empty() {
+            return Ok(());
+        }
+        let copy = |seed| {
+            Process::boot(self.fs.disk().clone(), self.scenario.uid, seed, self.fs.machine.bug)
+        };
+        let (recovered, withdrawn) = (copy(0), copy(1));
+        let was_complete = !self.has_failed || self.judge(&self.fs, |it| it.is_all_new());
+        recovered.disk().consume_errors();
+        succeeds(recover(&recovered))?;
+        let may_complete = was_complete || !self.scenario.options.is_all_or_nothing;
+        if !(may_complete && self.judge(&recovered, |it| it.is_all_new())) {
+            self.judge(&recovered, |it| it.unchanged())?;
+        }
+        if !was_complete && !self.scenario.options.is_all_or_nothing && self.rng.one_in(3) {
+            withdrawn.disk().consume_errors();
+            succeeds(Store::open(withdrawn.clone(), STORE.as_ref()).and_then(|it| it.withdraw(1)))?;
+            succeeds(recover(&withdrawn))?;
+            self.judge(&withdrawn, |it| it.unchanged())?;
+            self.coverage.note("withdrawn", true);
+        }
+        Ok(())
     }
 
     /// Returns false if the first attempt has made too few calls to meet the fault.
@@ -131,7 +191,11 @@ impl<'a> Trial<'a> {
         if let Some(it) = outcome.as_ref().filter(|_| is_undisturbed) {
             self.judge(&self.fs, |judge| judge.undisturbed(it))?;
         }
+        self.all_or_nothing(&met, outcome.as_ref())?;
         while outcome.is_none() {
+            if self.rng.one_in(4) {
+                self.write_late();
+            }
             if self.rng.one_in(6) {
                 self.user.borrow_mut().interfere(&self.fs, self.scenario);
                 self.coverage.note("edit before recovery", true);
@@ -148,12 +212,13 @@ impl<'a> Trial<'a> {
             self.judge(&self.fs, |it| it.old_or_new(true))?;
             outcome = self.attempt(&[])?.1;
         }
+        self.write_late();
         // Whatever the caller has been told must now hold without its help.
         if !self.rng.one_in(4) {
             self.fs.cut_power();
         }
         self.fs.disk().consume_errors();
-        let restores = met.is_empty() || self.rng.one_in(16);
+        let restores = met.is_empty() || self.scenario.keeps_parts() || self.rng.one_in(16);
         self.judge(&self.fs, |it| it.at_rest(self.is_dropped, restores))?;
         self.judge(&self.fs, |it| it.old_or_new(true))?;
         Ok(!met.is_empty())

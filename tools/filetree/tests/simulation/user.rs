@@ -1,9 +1,13 @@
 //! The user, who works in the top at any moment, and remembers what must not be lost.
 
+use crate::calls::Handle;
+use crate::disk::Id;
 use crate::machine::Process;
-use crate::program::{Action, Program};
+use crate::program::{parent, Action, Program};
 use crate::scenario::Scenario;
-use crate::tree::{is_within, Tree, TOP};
+use crate::tree::{is_within, join, Tree, TOP};
+use holon_filetree::fs::Access;
+use holon_filetree::{Fs, Kind};
 
 const ACTIONS: [Action; 13] = {
     use Action::{Append, Directory, File, Mode, Move, Overwrite, Remove, Symlink, Truncate};
@@ -27,9 +31,13 @@ pub(crate) enum Author {
     Job,
     /// They are the user's latest change at this path, so a backup of them is not enough.
     User(String),
+    /// The same, through a descriptor that has been open during a transaction.
+    Writer(String),
 }
 
-#[derive(Clone)]
+/// A file that a program has open, its path, and the length of `touched` at that time.
+struct Writer(Handle, String, usize);
+
 pub(crate) struct User {
     program: Program,
     pub(crate) written: Vec<Written>,
@@ -37,6 +45,7 @@ pub(crate) struct User {
     pub(crate) touched: Vec<String>,
     /// Those at which the user has acted since the first attempt began.
     contested: Vec<String>,
+    writer: Option<Writer>,
 }
 
 impl User {
@@ -51,6 +60,7 @@ impl User {
             written,
             touched: Vec::new(),
             contested: Vec::new(),
+            writer: None,
         }
     }
 
@@ -61,7 +71,66 @@ impl User {
     /// Makes one change while a transaction runs or awaits recovery.
     pub(crate) fn interfere(&mut self, fs: &Process, scenario: &Scenario) {
         let since = self.touched.len();
-        self.act(fs, &scenario.changed);
+        let bytes = |id: Id| fs.disk().inodes[id].cached.bytes.clone();
+        let patched = scenario.base.nodes.iter().filter(|it| scenario.is_patched(it.0));
+        let before: Vec<_> = patched.map(|it| (it.1.id, bytes(it.1.id))).collect();
+        let token = self.act(fs, &scenario.changed);
+        for (id, _) in before.into_iter().filter(|it| bytes(it.0) != it.1) {
+            // The user may have destroyed a part of a result whose rest is yet to be written.
+            let new = scenario.wanted.nodes.values().find(|it| it.id == id);
+            let is_result = |bytes: &[u8]| new.is_some_and(|it| it.version.contains(bytes));
+            self.written.retain(|it| it.author != Author::Job || !is_result(&it.bytes));
+            // No call both compares and writes. The job's own write would have had the same effect.
+            if fs.machine.overwritten.get() == Some(id) {
+                self.written.retain(|it| Some(&it.bytes) != token.as_ref());
+            }
+        }
+        self.contest(scenario, since);
+    }
+
+    /// Opens a file that the job has changed, unless one is open.
+    pub(crate) fn open(&mut self, fs: &Process, scenario: &Scenario) {
+        let (fs, tree) = (fs.observer(), Tree::of(&fs.disk(), TOP));
+        let is_file = |it: &&String| tree.version(it).is_some_and(|it| it.kind == Kind::File);
+        // The user may have taken away the name that the job has given it. After a race, the name
+        // has the new version for a moment, and the outcome then reports a conflict.
+        let is_left = |path: &&String| {
+            let others = Vec::from_iter(self.touched.iter().filter(|it| it != path).cloned());
+            !is_affected(scenario, &others, path) && !is_affected(scenario, &self.contested, path)
+        };
+        let paths: Vec<_> = scenario.changed.iter().filter(is_file).filter(is_left).collect();
+        if paths.is_empty() || self.writer.is_some() {
+            return;
+        }
+        let (path, since) = (self.program.rng.pick(&paths).clone(), self.touched.len());
+        fs.trace(format_args!("USER opens {path:?}"));
+        let absolute = join(TOP, &path);
+        let file = parent(&fs, &absolute).and_then(|it| fs.open((&it.0, it.1), Access::Write));
+        self.touched.push(path.clone());
+        self.contest(scenario, since);
+        self.writer = Some(Writer(file.expect("the file"), path, self.touched.len()));
+    }
+
+    /// Closes that file. If the program `is_alive`, it appends to it first. Returns whether it has.
+    pub(crate) fn close(&mut self, fs: &Process, scenario: &Scenario, is_alive: bool) -> bool {
+        let Some(Writer(file, path, since)) = self.writer.take() else { return false };
+        if !is_alive || is_affected(scenario, &self.touched[since..], &path) {
+            return false;
+        }
+        let (fs, bytes) = (fs.observer(), format!("<w{since}>").into_bytes());
+        fs.trace(format_args!("USER appends to {file:?}"));
+        fs.append(&file, &bytes).expect("appended");
+        while fs.sync(&file).is_err() {}
+        // A program that syncs its file also syncs the way to it.
+        let mut disk = fs.disk();
+        (0..disk.volumes.len()).for_each(|it| disk.sync_volume(it));
+        drop(disk);
+        self.touched.push(path.clone());
+        self.written.push(Written { bytes, author: Author::Writer(path) });
+        true
+    }
+
+    fn contest(&mut self, scenario: &Scenario, since: usize) {
         let paths = &self.touched[since..];
         // Two changes of one file can fall on both sides of an exchange. They are then in two
         // inodes, of which only one can have the name.
@@ -69,18 +138,19 @@ impl User {
             is_affected(scenario, paths, path) && is_affected(scenario, &self.contested, path)
         };
         for it in &mut self.written {
-            if matches!(&it.author, Author::User(path) if is_repeated(path)) {
+            if matches!(&it.author, Author::User(path) | Author::Writer(path) if is_repeated(path))
+            {
                 it.author = Author::Earlier;
             }
         }
         self.contested.extend_from_slice(paths);
     }
 
-    /// Makes one change, most often at one of the `preferred` paths.
-    pub(crate) fn act(&mut self, fs: &Process, preferred: &[String]) {
+    /// Makes one change, most often at one of the `preferred` paths. Returns what it has written.
+    pub(crate) fn act(&mut self, fs: &Process, preferred: &[String]) -> Option<Vec<u8>> {
         let fs = &fs.observer();
         let before = Tree::of(&fs.disk(), TOP);
-        let Some(deed) = self.program.act(fs, &before, &ACTIONS, preferred) else { return };
+        let deed = self.program.act(fs, &before, &ACTIONS, preferred)?;
         fs.trace(format_args!("USER {:?} {:?} {:?}", deed.action, deed.paths, deed.token));
         let after = Tree::of(&fs.disk(), TOP);
         let is_touched = |path: &str| deed.paths.iter().any(|it| is_within(path, it));
@@ -90,13 +160,15 @@ impl User {
         self.written.retain(|it| has(&after, &it.bytes) || !has(&before, &it.bytes));
         for it in &mut self.written {
             // A transaction may have had the earlier change in its hands at this moment.
-            if matches!(&it.author, Author::User(path) if is_touched(path)) {
+            if matches!(&it.author, Author::User(path) | Author::Writer(path) if is_touched(path)) {
                 it.author = Author::Earlier;
             }
         }
         let author = Author::User(deed.paths[0].clone());
-        self.written.extend(deed.token.map(|it| Written { bytes: it.into(), author }));
+        let token = deed.token.map(String::into_bytes);
+        self.written.extend(token.clone().map(|bytes| Written { bytes, author }));
         self.touched.extend(deed.paths);
+        token
     }
 }
 

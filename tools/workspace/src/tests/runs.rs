@@ -293,3 +293,18 @@ fn a_link_cannot_leave_through_one_of_the_users() {
 fn the_root_directory_is_refused() {
     assert!(matches!(check(Path::new("/")), Err(Error::Home(_))));
 }
+
+#[test]
+fn a_program_that_has_a_file_open_loses_no_write() {
+    let names = ["results", "rewritten", "removed"];
+    let rig = Rig::new(&names);
+    let open = |name| fs::File::options().append(true).open(rig.local.join(name)).expect(name);
+    let writers = names.map(open);
+    let report = rig.sh("echo ' job' >>results; echo new >rewritten; rm removed");
+    writers.iter().for_each(|mut it| it.write_all(b"!").expect("write"));
+    assert_eq!(names.map(|it| rig.read(it)), ["results job\n!", "rewritten!", "removed!"]);
+    assert_eq!(notes(&report), [("removed", Reason::InUse), ("rewritten", Reason::InUse)]);
+    assert!(!report.is_complete());
+    assert_eq!(rig.read(".holon-conflicts/1/rewritten"), "new\n");
+    assert_eq!(rig.kept(&report, "results"), "results");
+}

@@ -124,6 +124,10 @@ fn discard(args: &Args, session: &Session, job: u32) -> Result<(), ApiError> {
     if !find(session, job)? {
         return done(args, client::ask(args, &Request::JobFetch { job, to: None })?);
     }
+    if let Ok(state) = holon_workspace::state_directory() {
+        holon_workspace::withdraw(&state, job)
+            .map_err(|it| ApiError::new(Code::Failure, "", it))?;
+    }
     transfer::ask(session, &Order::Discard)?;
     done(args, Reply::Done { note: format!("discarded the results of job {job}") })
 }

@@ -12,6 +12,7 @@ use crate::job_files::JobFiles;
 use anyhow::Result;
 use holon_api::arg::Arg;
 use holon_api::request::Restart;
+use holon_filetree::{Fs, Identity, Real};
 use nix::fcntl::{fcntl, FcntlArg, OFlag};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -155,6 +156,16 @@ fn take_missing(it: &JobFiles, record: &JobRecord, held: &mut Guards, is_leaving
 /// Takes the locks of a job whose processes have just left.
 pub(super) fn take_over(it: &JobFiles, record: &JobRecord) {
     take_missing(it, record, it.carried.locks.0.lock().entry(record.job).or_default(), true);
+}
+
+/// The files that the daemon has open for the locks of a job, or of its group.
+pub(super) fn files(it: &JobFiles, job: u32) -> Vec<Identity> {
+    let group = it.cluster.job(job).and_then(|record| record.group);
+    let members = group.map_or_else(Vec::new, |group| it.cluster.state().jobs.members(&group.id));
+    let all = it.carried.locks.0.lock();
+    let own = members.iter().map(|it| it.job).chain([job]).filter_map(|job| all.get(&job));
+    let identity = |file: &File| Some(Real::current().stat(file).ok()?.identity);
+    own.flat_map(Guards::values).filter_map(identity).collect()
 }
 
 /// Makes way for a job that is about to take its locks itself. A group has one list of locks.

@@ -349,6 +349,7 @@ impl Original {
         if !self.is_rollback {
             it.jobs.writes.expect_write_back(&self.record);
         }
+        self.update.disregard_writers(super::locks::files(it, self.record.job));
         self.applied = self.update.apply()?;
         if self.applied.as_ref().is_some_and(|it| it.outcome().is_applied) {
             let files = identify(&self.tree, self.intent.iter().map(|it| path_of(&it.0)));

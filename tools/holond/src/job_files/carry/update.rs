@@ -12,8 +12,8 @@ use crate::job_files::digest::path_of;
 use crate::node::Node;
 use anyhow::{ensure, Context, Result};
 use holon_filetree::{
-    Applied, Attributes, Change, Error, Expected, New, Options, Origin, Outcome, Problem, Staged,
-    Stat, Store, Transaction,
+    Applied, Attributes, Change, Error, Expected, Identity, New, Options, Origin, Outcome, Problem,
+    Staged, Stat, Store, Transaction,
 };
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -87,7 +87,8 @@ impl Update {
             let transaction = match transaction {
                 Some(transaction) => transaction,
                 None => {
-                    let options = Options::all_or_nothing();
+                    let options =
+                        Options { keeps_whole: origin.is_held(), ..Options::all_or_nothing() };
                     transaction.insert(Transaction::begin(store, origin.clone(), options)?)
                 }
             };
@@ -146,7 +147,14 @@ impl Update {
         Ok(())
     }
 
-    /// Makes the changes, durably. After an error, a recovery may still complete them.
+    /// Lets the commit replace these files, although the daemon has them open for writing.
+    pub(super) fn disregard_writers(&mut self, files: Vec<Identity>) {
+        if let Some(transaction) = &mut self.transaction {
+            files.into_iter().for_each(|it| transaction.disregard_writers(it));
+        }
+    }
+
+    /// Makes the changes, durably. After an error, a recovery may still have to undo some.
     pub(super) fn apply(&mut self) -> Result<Option<Applied>> {
         let Some(transaction) = self.transaction.take() else { return Ok(None) };
         let changes = std::mem::take(&mut self.plan).changes;
@@ -249,7 +257,12 @@ impl<'a> Planner<'a> {
                 _ => self.other(item, names)?,
             }
         }
-        self.earlier.values().try_for_each(|it| Ok(self.transaction.discard(it.staged)?))
+        self.earlier.values().try_for_each(|it| self.transaction.discard(it.staged))?;
+        let Plan { drafts, needs, .. } = &*self.plan;
+        let writes = needs.iter().filter_map(|it| {
+            Some((drafts.get(path_of(&it.path))?.staged, it.offset..it.offset + it.len as u64))
+        });
+        Ok(self.transaction.check_room(writes)?)
     }
 
     /// The state of an entry, which must still be the one that the scan has read.

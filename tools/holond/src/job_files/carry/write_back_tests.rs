@@ -5,6 +5,7 @@ mod receipts;
 mod released;
 mod rollbacks;
 mod shared;
+mod writers;
 
 use super::baseline::Baseline;
 use super::destination::Purpose;

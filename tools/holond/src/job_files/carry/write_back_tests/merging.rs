@@ -57,7 +57,7 @@ impl Drop for Mounted {
 }
 
 /// Runs `check` with an original of 20 MiB.
-fn on_small_disk(script: &'static str, check: fn(&Bench)) {
+pub(super) fn on_small_disk(script: &'static str, check: fn(&Bench)) {
     let bench = Bench::new(false, ":");
     let _mounted = Mounted(bench.original.clone());
     let options = format!("size=20m,mode=755,uid={}", bench.record().account.uid);
