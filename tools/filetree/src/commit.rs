@@ -78,9 +78,7 @@ impl<F: Fs> Commit<F> {
     }
 
     pub(crate) fn run(mut self, is_repeated: bool) -> Result<Applied<F>> {
-        // A writer follows its file to another name.
-        let patched = self.journal.patches.iter().map(|it| &it.old.identity);
-        self.site.unguarded.extend(patched.chain(&self.journal.linked));
+        self.site.unguarded.extend(self.journal.staying(&self.progress.problems));
         if self.progress.phase < Phase::Done {
             match self.earlier.take() {
                 Some(mut it) => {
@@ -223,7 +221,7 @@ impl<F: Fs> Commit<F> {
         for patch in &journal.patches {
             let path = site.path.join(&patch.paths[0]);
             if result.is_err() || journal.is_all_or_nothing && !progress.problems.is_empty() {
-                if !is_repeated {
+                if !is_repeated && journal.is_all_or_nothing {
                     // Otherwise its old bytes are written again, which does no harm.
                     let _ = site.remove_own_log(patch.data);
                 }

@@ -4,7 +4,7 @@ use crate::change::{Attributes, Outcome, Problem};
 use crate::codec::{record, Codec, Input, LIST_LEN_MAX};
 use crate::fs::{Identity, Stat};
 use crate::names;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
 /// The name in an area of the staged content with this number.
@@ -113,8 +113,8 @@ pub(crate) struct Journal {
     pub(crate) descriptions: Vec<Description>,
     /// They undo `descriptions`, in the same order, and also have the removed directories.
     pub(crate) before: Vec<Description>,
-    /// The inodes of the user's that get a further name.
-    pub(crate) linked: Vec<Identity>,
+    /// The inodes of the user's that get a further name, each with the one that it has.
+    pub(crate) linked: Vec<(Identity, PathBuf)>,
     pub(crate) withheld: Vec<PathBuf>,
     pub(crate) sets_aside: bool,
     pub(crate) is_all_or_nothing: bool,
@@ -152,7 +152,18 @@ impl Journal {
         let is_described = |path: &Path| path.as_os_str().is_empty() || is_valid_path(path);
         self.moves.iter().all(|it| it.is_valid(areas))
             && self.patches.iter().all(is_patch)
+            && self.linked.iter().all(|it| is_valid_path(&it.1))
             && self.descriptions.iter().chain(&self.before).all(|it| is_described(&it.path))
+    }
+
+    /// The inodes of the user's whose writers can follow them to a name that they keep or get. A
+    /// name that a removal has to free first comes too late.
+    pub(crate) fn staying(&self, problems: &Problems) -> Vec<Identity> {
+        let linked: HashSet<_> = self.linked.iter().map(|it| it.0).collect();
+        let first =
+            self.moves.iter().filter(|it| it.round == 0 && !problems.contains_key(&it.path));
+        let moved = first.filter_map(|it| Some(it.new?.identity)).filter(|it| linked.contains(it));
+        moved.chain(self.patches.iter().map(|it| it.old.identity)).collect()
     }
 
     /// The first or the next phase in which there is work.

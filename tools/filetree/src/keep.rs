@@ -78,7 +78,16 @@ impl<F: Fs> Commit<F> {
 
     pub(crate) fn remains(&self) -> io::Result<Remains<F>> {
         let (problems, fs) = (&self.progress.problems, &self.site.fs);
-        let placed = if self.goes_back { HashMap::new() } else { self.journal.placed(problems) };
+        let mut placed = self.journal.placed(problems);
+        if self.goes_back {
+            let sources: HashMap<_, _> =
+                self.journal.linked.iter().map(|it| (it.0, &*it.1)).collect();
+            let source = |it: &Move| {
+                let identity = it.new?.identity;
+                Some(((it.area, identity), *sources.get(&identity)?))
+            };
+            placed = self.journal.moves.iter().filter_map(source).collect();
+        }
         let has_name = |area: usize, stat: &Stat| {
             let present = placed.get(&(area, stat.identity)).map(|it| self.site.top.stat(it));
             matches!(present, Some(Ok(Some(it))) if it.identity == stat.identity)

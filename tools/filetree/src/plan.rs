@@ -207,7 +207,7 @@ impl<'a, F: Fs> Planner<'a, F> {
     /// Each move asks again, but by then there is something to undo.
     fn find_writers(&mut self) -> io::Result<()> {
         let patched = self.patches.values().map(|it| &it.old.identity);
-        self.site.unguarded.extend(patched.chain(&self.journal.linked));
+        self.site.unguarded.extend(patched.copied().chain(self.journal.staying(&self.problems)));
         for change in self.journal.moves.iter().filter_map(|it| find(self.changes, &it.path)) {
             let problem =
                 settle(has_writer(self.site, change).map(|it| it.then_some(Problem::InUse)));
@@ -440,7 +440,7 @@ impl<'a, F: Fs> Planner<'a, F> {
         if !is_seen(if is_link { new } else { directory.stat(name)? }) {
             return Ok(None);
         }
-        self.journal.linked.extend(is_link.then_some(seen.identity));
+        self.journal.linked.extend(is_link.then(|| (seen.identity, source.into())));
         self.sources.insert(change.path.clone(), source.into());
         self.put(change, step).map(|()| new)
     }

@@ -38,7 +38,7 @@ pub(crate) fn uncover<F: Fs>(site: &mut Site<F>, cover: &Move) -> Verdict {
 }
 
 /// Takes a move back, if it was made. With `is_linked`, the new entry is only a further name of a
-/// file of the user's.
+/// file that has, or gets back, its old one.
 pub(crate) fn undo<F: Fs>(site: &mut Site<F>, step: &Move, is_linked: bool) -> Verdict {
     perform(site, step, |names| names.undo(step, is_linked))
 }
@@ -128,7 +128,7 @@ impl<F: Fs> Names<'_, F> {
                 None => Ok(None),
             };
         };
-        if !self.is_unused(self.name, new)? {
+        if !(is_linked && is(present, new) || self.is_unused(self.name, new)?) {
             return Ok(None);
         }
         match (step.old, slot) {

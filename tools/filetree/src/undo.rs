@@ -57,8 +57,21 @@ impl<F: Fs> Commit<F> {
 
     fn undo_moves(&mut self) -> Result<()> {
         let Self { site, journal, progress, .. } = self;
-        let linked: HashSet<_> = journal.linked.iter().collect();
-        let is_linked = |step: &Move| step.new.is_some_and(|it| linked.contains(&it.identity));
+        let linked: HashMap<_, _> = journal.linked.iter().map(|it| (it.0, &it.1)).collect();
+        let displacing = journal.moves.iter().filter(|it| it.old.is_some());
+        let displacing: HashMap<_, _> = displacing.map(|it| (&it.path, it)).collect();
+        // The user may have made the same rename, so that the new name is the only one.
+        let undo = |site: &mut Site<F>, step: &Move| {
+            let source = step.new.and_then(|it| Some((it.identity, *linked.get(&it.identity)?)));
+            let Some((identity, source)) = source else { return swap::undo(site, step, false) };
+            let is_there = |stat: Option<Stat>| stat.is_some_and(|it| it.identity == identity);
+            let slot = displacing.get(source).map(|it| site.area(it.area)?.stat(it.slot_name()));
+            match is_there(slot.transpose()?.flatten()) || is_there(site.top.stat(source)?) {
+                true => swap::undo(site, step, true),
+                false => Ok(None),
+            }
+        };
+        let is_linked = |step: &Move| step.new.is_some_and(|it| linked.contains_key(&it.identity));
         for step in journal.moves.iter().filter(|it| !is_linked(it)) {
             settle(swap::bring_back_used(site, step))?;
         }
@@ -74,7 +87,7 @@ impl<F: Fs> Commit<F> {
             for step in round.iter().rev() {
                 settle(match directories.get(&step.path).filter(|_| step.removes_directory()) {
                     Some(directory) => remake(site, step, directory),
-                    None => swap::undo(site, step, is_linked(step)),
+                    None => undo(site, step),
                 })?;
             }
             site.unsynced.sync()?;

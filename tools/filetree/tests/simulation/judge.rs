@@ -99,7 +99,8 @@ impl Judge<'_> {
     fn differing(&self, side: &Tree) -> Option<&String> {
         let (tree, Scenario { changed, withheld, .. }) = (self.tree(TOP), self.scenario);
         let is_left = |path: &str| {
-            !self.is_affected(path) && !self.user.touched.iter().any(|it| is_within(it, path))
+            !changed.iter().any(|it| is_within(it, path) && self.is_affected(it))
+                && !self.user.touched.iter().any(|it| is_within(it, path))
         };
         let mut paths = changed.iter().filter(|it| withheld.as_ref() != Some(*it) && is_left(it));
         paths.find(|it| tree.version(it) != side.version(it))

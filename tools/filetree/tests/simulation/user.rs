@@ -75,13 +75,18 @@ impl User {
         let patched = scenario.base.nodes.iter().filter(|it| scenario.is_patched(it.0));
         let before: Vec<_> = patched.map(|it| (it.1.id, bytes(it.1.id))).collect();
         let token = self.act(fs, &scenario.changed);
-        for (id, _) in before.into_iter().filter(|it| bytes(it.0) != it.1) {
+        for (id, earlier) in before.into_iter().filter(|it| bytes(it.0) != it.1) {
             // The user may have destroyed a part of a result whose rest is yet to be written.
             let new = scenario.wanted.nodes.values().find(|it| it.id == id);
             let is_result = |bytes: &[u8]| new.is_some_and(|it| it.version.contains(bytes));
             self.written.retain(|it| it.author != Author::Job || !is_result(&it.bytes));
-            // No call both compares and writes. The job's own write would have had the same effect.
-            if fs.machine.overwritten.get() == Some(id) {
+            // No call both compares and writes, and writing a byte that is there leaves no trace.
+            // The job's own write would have had the same effect.
+            let (now, new) = (bytes(id), new.map_or(&[][..], |it| &it.version.bytes));
+            let mut all = now.iter().zip(&earlier).zip(new).filter(|it| it.0 .1 != it.1);
+            let is_hidden = now.len() == earlier.len()
+                && all.all(|((now, earlier), new)| now == earlier || now == new);
+            if is_hidden || fs.machine.overwritten.get() == Some(id) {
                 self.written.retain(|it| Some(&it.bytes) != token.as_ref());
             }
         }
