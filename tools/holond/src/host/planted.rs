@@ -20,13 +20,21 @@ pub(crate) enum Bug {
 static PLANTED: Mutex<Option<Bug>> = Mutex::new(None);
 
 /// The mistake that the daemon is to make.
-pub(crate) fn bug() -> Option<Bug> {
+fn bug() -> Option<Bug> {
     cfg!(test).then(|| *PLANTED.lock()).flatten()
 }
 
 /// Whether the daemon is to make this mistake.
 pub(crate) fn has_bug(wanted: Bug) -> bool {
     bug() == Some(wanted)
+}
+
+/// The mistake that the daemon's transactions are to make.
+pub(crate) fn transaction_bug() -> Option<holon_filetree::fs::Bug> {
+    match bug()? {
+        Bug::Transaction(bug) => Some(bug),
+        _ => None,
+    }
 }
 
 /// Chooses the mistake for the whole process.

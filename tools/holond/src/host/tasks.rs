@@ -22,8 +22,19 @@ type Work = Box<dyn FnOnce() + Send>;
 /// this list must send it work.
 static IDLE: Mutex<Vec<(ThreadId, Sender<Work>)>> = Mutex::new(Vec::new());
 
+#[cfg(test)]
+thread_local! {
+    /// Whether this thread runs its tasks itself, so that a simulation can be repeated.
+    pub(crate) static IS_INLINE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 /// Runs `work` on another thread. Returns false, without running it, if no thread can be created.
 pub(crate) fn spawn(work: impl FnOnce() + Send + 'static) -> bool {
+    #[cfg(test)]
+    if IS_INLINE.get() {
+        work();
+        return true;
+    }
     let work = Arc::new(Mutex::new(Some(work)));
     for _ in 0..TRIES_MAX {
         let work = work.clone();

@@ -13,6 +13,21 @@ pub(crate) fn age(time: &str) -> Duration {
     since.and_then(|it| it.try_into().ok()).unwrap_or_default()
 }
 
+#[cfg(test)]
+thread_local! {
+    /// Replaces the result of [`booted`] in a simulation.
+    pub(crate) static BOOTED: std::cell::Cell<Option<(i64, i64)>> = Default::default();
+}
+
+/// When this machine has booted, in seconds and nanoseconds since 1970.
+pub(crate) fn booted() -> procfs::ProcResult<(i64, i64)> {
+    #[cfg(test)]
+    if let Some(time) = BOOTED.get() {
+        return Ok(time);
+    }
+    Ok((procfs::boot_time_secs()?.cast_signed(), 0))
+}
+
 /// The fraction always has three digits, so that the texts sort by time.
 fn rfc3339(time: Timestamp) -> String {
     format!("{time:.3}")

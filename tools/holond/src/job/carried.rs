@@ -151,7 +151,7 @@ pub(crate) fn mount(node: &Node, record: &JobRecord, index: usize, is_copy: bool
 }
 
 /// The mounts for a command that starts from its beginning on this node.
-pub(super) fn mounts_for_start(jobs: &Jobs, record: &JobRecord) -> Result<Vec<CarriedMount>> {
+pub(crate) fn mounts_for_start(jobs: &Jobs, record: &JobRecord) -> Result<Vec<CarriedMount>> {
     let own = Some(jobs.node.own());
     let mut all = Vec::new();
     for (index, carried) in record.carried.iter().enumerate() {

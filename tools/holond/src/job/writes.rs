@@ -71,6 +71,11 @@ impl Writes {
     }
 
     #[cfg(test)]
+    pub(crate) fn by_file(evidence: impl Fn(FileId) -> Evidence + Send + Sync + 'static) -> Self {
+        Self(Box::new(move |_, file| evidence(file)))
+    }
+
+    #[cfg(test)]
     pub(crate) fn fixed(authors: &[(&str, Author)], default: Author) -> Self {
         let all: Vec<_> = authors.iter().map(|(path, it)| (PathBuf::from(path), *it)).collect();
         Self(Box::new(move |path, _| {

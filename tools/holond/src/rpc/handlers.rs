@@ -72,6 +72,12 @@ impl Handlers {
         self.0.read().get(name).cloned()
     }
 
+    /// Lets go of the contexts, which would otherwise never be dropped.
+    #[cfg(test)]
+    pub(crate) fn clear(&self) {
+        self.0.write().clear();
+    }
+
     #[cfg(test)]
     pub(crate) fn names(&self) -> Vec<&'static str> {
         self.0.read().keys().copied().collect()

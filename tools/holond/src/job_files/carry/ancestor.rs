@@ -218,7 +218,7 @@ impl<'a> Inquiry<'a> {
         let (taken, restored) = (time_of(&ancestor.taken), time_of(&ancestor.restored));
         // It was noted in whole milliseconds.
         let restored = (restored.0, restored.1 + 999_999);
-        let boot = (procfs::boot_time_secs()?.cast_signed(), 0);
+        let boot = crate::host::time::booted()?;
         let since = Place::at(&it.node, record, &tree.place).used_since();
         let was_taken_here = since.map_or(record.moves == 0, |since| since <= taken);
         let has_run_since_boot = since.is_some_and(|since| since >= boot);

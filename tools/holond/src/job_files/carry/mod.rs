@@ -17,6 +17,8 @@ pub(crate) mod restore;
 mod results;
 pub(crate) mod save;
 mod shared;
+#[cfg(test)]
+mod simulation;
 mod survey;
 mod unsynced;
 mod untrusted;

@@ -2,8 +2,8 @@
 //! the journals of unfinished transactions.
 
 use super::{baseline, displaced};
-use crate::host::rights;
 use crate::host::users::{account, Account};
+use crate::host::{planted, rights};
 use crate::job::carried::Place;
 use crate::job::lent::printable;
 use crate::job_files::copy::listing::{Form, Item, Listing};
@@ -55,7 +55,8 @@ pub(crate) fn kept_store(node: &Node, user: &Account) -> Result<Store> {
         path.canonicalize()
     };
     let path = create().with_context(|| format!("cannot write to {}", parent.display()))?;
-    let store = rights::as_user(user, || Ok(Store::open(Real::acting_as(user.uid), &path)?))?;
+    let fs = Real::acting_as(user.uid).with_bug(planted::transaction_bug());
+    let store = rights::as_user(user, || Ok(Store::open(fs, &path)?))?;
     Ok(store.with_earlier(path.parent().unwrap_or(&parent)))
 }
 

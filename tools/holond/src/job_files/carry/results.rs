@@ -65,8 +65,12 @@ pub(super) fn register(handle: &Arc<JobFiles>) {
         };
         take().map_err(refusal)
     });
-    let it = handle.clone();
-    let deliver = move |job| it.carried.try_claim(job).map(|_claim| attempt(&it, job)).is_some();
+    let weak = Arc::downgrade(handle);
+    let deliver = move |job| {
+        let Some(it) = weak.upgrade() else { return false };
+        let claim = it.carried.try_claim(job);
+        claim.map(|_claim| attempt(&it, job)).is_some()
+    };
     handle.jobs.deliver_results.get_or_init(|| Box::new(deliver));
 }
 
