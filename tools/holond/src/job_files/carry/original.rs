@@ -5,7 +5,7 @@ use super::ancestor::{changed, identify, time_of, Ancestor, Inquiry};
 use super::baseline::{self, Baseline, Intent, Known};
 use super::merge::{Merged, Sides, HAS_CHANGED};
 use super::update::{Present, Update};
-use super::{displaced, replaced, untrusted};
+use super::{displaced, replaced, unsynced, untrusted};
 use crate::cluster::record::JobRecord;
 use crate::host::encryption::Encrypted;
 use crate::host::rights;
@@ -57,6 +57,8 @@ pub(super) struct Original {
     baseline: Baseline,
     /// What the present pass has made of an assumed baseline.
     guessed: Option<Baseline>,
+    /// The result of [`unsynced::tear`].
+    unsynced: HashSet<PathBuf>,
     pub(super) update: Update,
     intent: Intent,
     /// See [`Merged::doubtful`].
@@ -128,6 +130,7 @@ impl Original {
             scanner: Scanner::default(),
             baseline: Baseline::default(),
             guessed: None,
+            unsynced: HashSet::new(),
             update: Update::new(&it.node, &record.account, origin)?,
             intent: Intent::new(),
             doubtful: Vec::new(),
@@ -137,7 +140,7 @@ impl Original {
         };
         this.update.keeps_renamed = is_rollback;
         this.find_baseline(it)?;
-        super::unsynced::tear(&mut this.baseline, &this.place, (record, &this.tree))?;
+        this.unsynced = unsynced::tear(&mut this.baseline, &this.place, (record, &this.tree))?;
         Ok(this)
     }
 
@@ -322,7 +325,7 @@ impl Original {
         self.doubtful.clone_from(&merged.doubtful);
         let present = Present {
             listing: &original,
-            is_torn: &|path| baseline.is_torn(path),
+            is_torn: &|path| baseline.is_torn(path) || self.unsynced.contains(path),
             // Since a checkpoint, the lost run may have given a number to another file.
             trusts_numbers: !self.is_rollback && self.record.restarts() <= self.record.moves,
         };

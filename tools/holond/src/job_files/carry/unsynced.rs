@@ -15,9 +15,11 @@ use crate::job_files::JobFiles;
 use anyhow::Result;
 use holon_filetree::discard::{self, Receipt};
 use nix::fcntl::OFlag;
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 
 /// Syncs an original that a job has left. This fails only if a failure could not be noted.
 pub(super) fn sync(it: &JobFiles, record: &JobRecord, index: usize) -> Result<()> {
@@ -51,31 +53,33 @@ pub(super) fn sync(it: &JobFiles, record: &JobRecord, index: usize) -> Result<()
     Ok(())
 }
 
-/// Marks the files as torn that the job may have written before a failed sync. One that has changed
-/// since is left out, because it has been written again, or is another program's and conflicts.
+/// Returns the files that the job may have written before a failed sync, whose inodes must not get
+/// its results. Those that are as in the baseline become torn, so that a merge writes them anyway.
 pub(super) fn tear(
     baseline: &mut Baseline,
     place: &Place,
     (record, tree): (&JobRecord, &Tree),
-) -> Result<()> {
+) -> Result<HashSet<PathBuf>> {
     let failed = match fs::metadata(place.unsynced()) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(HashSet::new()),
         noted => noted.map(|it| (it.mtime(), it.mtime_nsec()))?,
     };
     // The clock of ctimes lags.
     let period = (time_of(&record.started).0 - 1, 0)..=failed;
-    rights::as_user(&record.account, || {
-        for (path, known) in &mut baseline.entries {
-            let now = match tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
-                Ok(pinned) => pinned.metadata()?,
-                Err(_) => continue,
-            };
-            let modified = (now.mtime(), now.mtime_nsec());
-            let is_same = known.details.is_none_or(|then| then.modified == modified);
-            if now.is_file() && is_same && period.contains(&(now.ctime(), now.ctime_nsec())) {
-                known.fingerprint = None;
-            }
+    let modified = |path: &PathBuf| {
+        let now = tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW).ok()?.metadata().ok()?;
+        let is_affected = now.is_file() && period.contains(&(now.ctime(), now.ctime_nsec()));
+        is_affected.then(|| (path.clone(), (now.mtime(), now.mtime_nsec())))
+    };
+    // A lost run may have appended to a file of its checkpoint, or renamed it.
+    let paths = baseline.entries.keys().chain(baseline.doubts.keys());
+    let all: Vec<_> =
+        rights::as_user(&record.account, || Ok(paths.filter_map(modified).collect()))?;
+    for (path, modified) in &all {
+        let Some(known) = baseline.entries.get_mut(path) else { continue };
+        if known.details.is_none_or(|then| then.modified == *modified) {
+            known.fingerprint = None;
         }
-        Ok(())
-    })
+    }
+    Ok(all.into_iter().map(|it| it.0).collect())
 }

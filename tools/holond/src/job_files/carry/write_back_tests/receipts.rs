@@ -9,11 +9,12 @@ use crate::host::cgroup::Instance;
 use crate::job::carried::mount;
 use crate::job::lifecycle::end::durable;
 use crate::job::witnesses;
-use crate::job::writes::Scope;
+use crate::job::writes::{Author, Scope, Writes};
 use crate::job_files::carry::fetch::ReleaseResults;
 use crate::job_files::carry::results::tick;
 use crate::job_files::carry::{kept_store, moving};
 use crate::rpc::ACTION_TIME;
+use holon_checkpoint_file::Reader;
 use holon_filetree::Retention;
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -68,6 +69,18 @@ impl Bench {
     fn begin_in_original(&self) {
         let record = self.record();
         self.it.jobs.witnesses.begin(&record, Some(&[mount(&self.it.node, &record, 0, false)]));
+    }
+
+    /// Returns a checkpoint with a `result` that is not on the disk. The job then runs `rest`.
+    fn fail_at_end(&self, rest: &str) -> Reader {
+        self.hear(|it| it.checkpoints.every_ms = Some(60_000));
+        self.begin_in_original();
+        self.while_full(|| drop(sh(&self.original, WRITE)));
+        let reader = self.checkpoint(|_| ());
+        sh(&self.original, rest);
+        durable::sync(&self.it.jobs, &self.record());
+        assert!(self.record().sync_error().is_some());
+        reader
     }
 
     fn leave_and_sync(&self) {
@@ -127,14 +140,31 @@ fn an_error_during_a_restart_of_the_daemon_is_not_missed() {
 fn a_restore_after_a_failed_end_writes_the_checkpoints_files_again() {
     holon_simkit::needs_root!();
     on_thin_device(|bench| {
-        bench.hear(|it| it.checkpoints.every_ms = Some(60_000));
-        bench.begin_in_original();
-        bench.while_full(|| drop(sh(&bench.original, WRITE)));
-        let reader = bench.checkpoint(|_| ());
-        durable::sync(&bench.it.jobs, &bench.record());
-        assert!(bench.record().sync_error().is_some());
-        bench.roll_back(&reader, None);
+        bench.roll_back(&bench.fail_at_end(":"), None);
         assert_eq!(bench.end(), None);
+        assert!(bench.has_result_after_remount());
+    });
+}
+
+#[test]
+fn a_rollback_after_a_failed_end_does_not_just_shorten_a_file() {
+    holon_simkit::needs_root!();
+    on_thin_device(|bench| {
+        let reader = bench.fail_at_end("echo more >>result");
+        assert!(!bench.roll_back(&reader, Some(Writes::fixed(&[], Author::Job))));
+        assert_eq!(bench.end(), None);
+        assert!(bench.has_result_after_remount());
+    });
+}
+
+#[test]
+fn a_write_back_after_a_failed_end_does_not_trust_a_renamed_file() {
+    holon_simkit::needs_root!();
+    on_thin_device(|bench| {
+        assert!(bench.roll_back(&bench.fail_at_end("mv result done"), None));
+        sh(&bench.copy, "mv result done");
+        assert_eq!(bench.end(), None);
+        sh(&bench.original, "mv done result");
         assert!(bench.has_result_after_remount());
     });
 }
