@@ -110,11 +110,16 @@ impl Place {
         self.parent.join("unsynced")
     }
 
-    /// Creates that file. It need not be durable, because the unwritten pages are not either.
+    /// Creates that file, durably. After a power cut, the missing pages would otherwise pass for a
+    /// change by another program, and the job's copy of them would be deleted.
     pub(crate) fn note_unsynced(&self) -> Result<()> {
         self.create_parent()?;
-        let created = fs::File::create(self.unsynced());
-        created.map(drop).with_context(|| format!("cannot write to {}", self.parent.display()))
+        let create = || {
+            fs::File::create(self.unsynced())?.sync_all()?;
+            // The two directories above it may be new too.
+            self.parent.ancestors().take(3).try_for_each(|it| fs::File::open(it)?.sync_all())
+        };
+        create().with_context(|| format!("cannot write to {}", self.parent.display()))
     }
 
     /// When the job has last begun to work in the original, in seconds and nanoseconds.

@@ -40,7 +40,9 @@ pub(super) fn sync(it: &JobFiles, record: &JobRecord, index: usize) -> Result<()
         Err(error) => {
             let (job, path) = (record.job, record.carried[index].path().display());
             log::warn!("cannot sync {path}: {error:#}; job {job} will write its files again");
-            fs::rename(&syncing, place.unsynced()).or_else(|_| place.note_unsynced())?;
+            // This needs no new inode. A marker that stays only repeats the note.
+            let _ = fs::rename(&syncing, place.unsynced());
+            place.note_unsynced()?;
         }
     }
     if File::open(place.baseline()).and_then(|it| it.sync_all()).is_err() {

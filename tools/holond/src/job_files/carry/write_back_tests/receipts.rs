@@ -1,5 +1,6 @@
 //! What becomes of files that are not known to be durable elsewhere.
 
+use super::merging::{sh_as_root, Mounted};
 use super::{sh, Bench, JOB};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::files::Location;
@@ -167,6 +168,18 @@ fn a_write_back_after_a_failed_end_does_not_trust_a_renamed_file() {
         sh(&bench.original, "mv done result");
         assert!(bench.has_result_after_remount());
     });
+}
+
+#[test]
+fn the_note_of_a_failed_sync_survives_a_power_cut() {
+    holon_simkit::needs_root!();
+    let bench = Bench::new(false, ":");
+    let (top, place) = (bench.top.path(), bench.place());
+    let _mounted = Mounted(top.join("holon/carried"));
+    sh_as_root(top, "mkfs.ext4 -q disk 8M; mount -m -o loop,commit=600 disk holon/carried");
+    place.note_unsynced().expect("noted");
+    sh_as_root(top, "cp disk cut; umount -l holon/carried; mount -o loop cut holon/carried");
+    assert!(place.unsynced().exists());
 }
 
 #[test]
