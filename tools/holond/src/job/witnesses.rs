@@ -4,11 +4,11 @@
 //! descriptor prevents an unmount, so an ordinary job begins with those for `/` and for its user's
 //! home, and gets further ones only while it has checkpoints, for the disks to which it writes.
 
-use super::carried::Place;
+use super::carried::{self, Place};
 use super::stdio::fd_store;
 use super::Jobs;
-use crate::cluster::record::JobRecord;
-use crate::host::{mounts, rights};
+use crate::cluster::record::{JobRecord, JobState};
+use crate::host::{mounts, rights, tasks};
 use crate::init::carried::{CarriedMount, Source};
 use anyhow::{bail, Result};
 use holon_filetree::discard::{Receipt, Witness};
@@ -96,7 +96,8 @@ impl Witnesses {
     /// Must be called before a run can write here. It has these mounts, or else all of the disk.
     pub(crate) fn begin(&self, record: &JobRecord, carried: Option<&[CarriedMount]>) {
         // A lender checks the disks of its tenants itself.
-        let is_wanted = carried.map_or(record.has_log, |it| !it.is_empty());
+        let may_leave = record.has_log || !record.checkpoints.is_unused();
+        let is_wanted = carried.map_or(may_leave, |it| !it.is_empty());
         if !is_wanted || record.account.is_tenant || record.is_service() {
             return;
         }
@@ -180,6 +181,35 @@ impl Witnesses {
     }
 }
 
+/// Gives descriptors to the selected jobs that already run here.
+fn begin_late(jobs: &Jobs, selects: impl Fn(&JobRecord) -> bool) {
+    let own = jobs.node.own();
+    let is_here = |it: &&JobRecord| {
+        it.home == own && it.state() == JobState::Running && it.moving_to.is_none() && selects(it)
+    };
+    let all: Vec<_> = jobs.cluster.state().jobs.all().filter(is_here).cloned().collect();
+    for record in all {
+        let mount = |index: usize| {
+            carried::mount(&jobs.node, &record, index, record.carried[index].copy_on.is_some())
+        };
+        if record.uses_home_disk() {
+            jobs.witnesses.begin(&record, None);
+        } else if record.is_portable() {
+            let mounts: Vec<_> = (0..record.carried.len()).map(mount).collect();
+            jobs.witnesses.begin(&record, Some(&mounts));
+        }
+    }
+}
+
+/// Takes over the descriptors of an earlier daemon, which must precede the end of any of its jobs.
+/// Release 0.3.0 has had none, and systemd drops them when the daemon is stopped.
+pub(crate) fn adopt(jobs: &Arc<Jobs>) {
+    jobs.witnesses.adopt(fd_store::take_witnesses());
+    let jobs = jobs.clone();
+    // An original may be on a file server.
+    tasks::spawn(move || begin_late(&jobs, |_| true));
+}
+
 /// The disks on which the record of writes shows that a job has written.
 fn written_disks(jobs: &Jobs, record: &JobRecord, all: &[Mount]) -> BTreeSet<Device> {
     let written = jobs.writes.written(record);
@@ -234,7 +264,11 @@ pub(crate) fn sync_all(jobs: &Jobs, record: &JobRecord) -> Result<()> {
 /// Follows the jobs to further disks, and drops the descriptors of those that are gone.
 pub(crate) fn tick(jobs: &Jobs) {
     let (this, own) = (&jobs.witnesses, jobs.node.own());
-    let numbers: Vec<u32> = this.0.lock().keys().copied().collect();
+    let numbers: BTreeSet<u32> = this.0.lock().keys().copied().collect();
+    // A job that depends on its client has none until its first checkpoint.
+    begin_late(jobs, |it| {
+        it.uses_home_disk() && !it.checkpoints.is_unused() && !numbers.contains(&it.job)
+    });
     let all = LazyCell::new(mounts);
     for job in numbers {
         let is_here = |it: &JobRecord| it.home == own || it.moving_to == Some(own);

@@ -216,6 +216,21 @@ impl Recorder {
 
     /// Starts to record a run whose init exists, before its first process starts.
     pub(crate) fn begin(&self, record: &JobRecord, instance: Instance, init: i32, scope: &Scope) {
+        self.start(&mut self.0.state.lock(), (record, instance, init), scope);
+    }
+
+    /// The same for a run of an earlier daemon, whose history may be missing.
+    fn resume(&self, record: &JobRecord, instance: Instance, init: i32, scope: &Scope) {
+        let mut state = self.0.state.lock();
+        let is_missing = state.journal(record).is_none();
+        self.start(&mut state, (record, instance, init), scope);
+        if let Some(journal) = state.journal(record).filter(|_| is_missing) {
+            journal.change(|history| history.lose(now()));
+        }
+    }
+
+    fn start(&self, state: &mut State, run: (&JobRecord, Instance, i32), scope: &Scope) {
+        let record = run.0;
         let (tops, is_wide) = match scope {
             // A login is the user, whose edits are never taken for a job's work.
             Scope::Disk if record.is_login && record.checkpoints.last.is_none() => return,
@@ -225,7 +240,7 @@ impl Recorder {
             Scope::Originals(tops) if tops.is_empty() => return,
             Scope::Originals(tops) => (&tops[..], false),
         };
-        self.open(&mut self.0.state.lock(), (record, instance, init), tops, is_wide);
+        self.open(state, run, tops, is_wide);
     }
 
     /// Notes that a job is frozen for its next stored checkpoint, which has the originals `tops`.
@@ -393,7 +408,7 @@ pub(crate) fn adopt(jobs: &Jobs) {
             true => Scope::Disk,
             false => Scope::Originals(originals(&record)),
         };
-        init.inspect(|init| jobs.writes.begin(&record, init.instance, init.pid, &scope));
+        init.inspect(|init| jobs.writes.resume(&record, init.instance, init.pid, &scope));
     }
 }
 

@@ -9,7 +9,7 @@ use crate::host::cgroup::Instance;
 use crate::host::tasks;
 use crate::init::proto::{InitReply, InitRequest};
 use crate::job::init_handle::InitHandle;
-use crate::job::{inits, lent, namespaces, Jobs};
+use crate::job::{inits, lent, namespaces, witnesses, Jobs};
 use crate::rpc::QUERY_TIME;
 use anyhow::Result;
 use holon_api::rows::EventRow;
@@ -22,6 +22,8 @@ const HEARING_PAUSE: Duration = Duration::from_millis(100);
 
 /// Reconnects to the surviving inits, and cleans up after those that have exited.
 pub(crate) fn run(jobs: &Arc<Jobs>) {
+    // A job that has exited meanwhile is synced as soon as its init is adopted.
+    witnesses::adopt(jobs);
     for instance in inits::present() {
         match jobs.cluster.job(instance.job) {
             // The job's home has moved, and the previous daemon has not cleaned up.

@@ -149,6 +149,22 @@ fn each_job_gets_the_writes_through_its_own_mounts_and_a_restart_loses_nothing()
 }
 
 #[test]
+fn a_record_that_begins_after_its_run_is_not_complete() {
+    holon_simkit::needs_root!();
+    let state = tempfile::tempdir().expect("a directory");
+    let (recorder, init) = (Recorder::new(state.path()), Init::start());
+    let [early, late] = [7, 8].map(|job| JobRecord { has_log: true, ..record(job, 0) });
+    let run = |it: &JobRecord| Instance { job: it.job, restarts: 0 };
+    recorder.begin(&early, run(&early), init.pid(), &Scope::Disk);
+    for job in [&early, &late] {
+        recorder.resume(job, run(job), init.pid(), &Scope::Disk);
+    }
+    let point = path_of(&recorder.0.state.lock().journals[&7].history.head.points[0]).to_owned();
+    assert_eq!([early, late].map(|it| recorder.all_written(&it, &point).is_some()), [true, false]);
+    recorder.tidy(|_, _| false);
+}
+
+#[test]
 fn a_symbolic_link_or_another_file_system_gives_no_record() {
     holon_simkit::needs_root!();
     let top = tempfile::tempdir_in("/var/tmp").expect("a directory");

@@ -7,6 +7,7 @@ use crate::cluster::record::files::Location;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
 use crate::host::cgroup::Instance;
+use crate::host::tasks::IS_INLINE;
 use crate::job::carried::mount;
 use crate::job::lifecycle::end::durable;
 use crate::job::witnesses;
@@ -134,6 +135,36 @@ fn an_error_during_a_restart_of_the_daemon_is_not_missed() {
         bench.leave_and_sync();
         assert_eq!(bench.end(), None);
         assert!(bench.has_result_after_remount());
+    });
+}
+
+#[test]
+fn a_job_that_an_earlier_daemon_has_started_misses_no_later_error() {
+    holon_simkit::needs_root!();
+    on_thin_device(|bench| {
+        IS_INLINE.set(true);
+        witnesses::adopt(&bench.it.jobs);
+        IS_INLINE.set(false);
+        bench.while_full(|| drop(sh(&bench.original, WRITE)));
+        bench.leave_and_sync();
+        assert_eq!(bench.end(), None);
+        assert!(bench.has_result_after_remount());
+    });
+}
+
+#[test]
+fn a_job_in_the_foreground_misses_no_error_after_its_first_checkpoint() {
+    holon_simkit::needs_root!();
+    on_thin_device(|bench| {
+        bench.hear(|it| {
+            (it.files, it.carried, it.has_log) = (Location::Local, Vec::new(), false);
+            it.account.home = bench.original.display().to_string();
+            it.checkpoints.last = Some(super::first_checkpoint());
+        });
+        witnesses::tick(&bench.it.jobs);
+        bench.while_full(|| drop(sh(&bench.original, WRITE)));
+        durable::sync(&bench.it.jobs, &bench.record());
+        assert!(bench.record().sync_error().is_some());
     });
 }
 
