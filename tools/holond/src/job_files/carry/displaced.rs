@@ -9,8 +9,8 @@ use crate::host::rights;
 use crate::job::carried::Place;
 use crate::job_files::copy::walk::Tree;
 use crate::node::Node;
-use anyhow::{ensure, Result};
-use holon_filetree::{Capacity, Origin, Outcome};
+use anyhow::Result;
+use holon_filetree::{Origin, Outcome};
 use nix::fcntl::OFlag;
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt;
@@ -43,16 +43,8 @@ pub(super) fn check_room(node: &Node, tree: &Tree, merged: &Merged) -> Result<()
         is_copied.then(|| ((data.dev(), data.ino()), data.blocks().saturating_mul(512)))
     };
     let measure = || Ok(merged.changed.iter().filter_map(space).collect::<HashMap<_, _>>());
-    let needed: u64 = rights::with(tree.user.as_ref(), measure)?.values().sum();
-    let room = Capacity::available_for(&store);
-    ensure!(
-        needed <= room,
-        "the files that a rollback displaces take {} MiB, but {} has room for {} MiB",
-        needed.div_ceil(1 << 20),
-        store.display(),
-        room >> 20
-    );
-    Ok(())
+    let needed = rights::with(tree.user.as_ref(), measure)?.values().sum();
+    replaced::require_room(node, "the files that a rollback displaces", needed)
 }
 
 /// The reports about held entries. Unlike that of [`replaced::report`], no later one replaces them.

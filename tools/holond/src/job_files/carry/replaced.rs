@@ -11,15 +11,16 @@ use crate::job_files::copy::mirror::Mirror;
 use crate::job_files::copy::walk::Tree;
 use crate::job_files::JobFiles;
 use crate::node::Node;
-use anyhow::{Context, Result};
+use anyhow::{ensure, Context, Result};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use holon_filetree::discard::{self, Receipt};
-use holon_filetree::{Origin, Outcome, Real, Recovered, Retention, Store};
+use holon_filetree::{Capacity, Origin, Outcome, Real, Recovered, Retention, Store};
+use nix::fcntl::OFlag;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::{lchown, DirBuilderExt};
+use std::os::unix::fs::{lchown, DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -65,6 +66,20 @@ pub(crate) fn kept_store(node: &Node, user: &Account) -> Result<Store> {
 pub(crate) fn kept_lock(user: &Account) -> Arc<Mutex<()>> {
     static ALL: Mutex<BTreeMap<u32, Arc<Mutex<()>>>> = Mutex::new(BTreeMap::new());
     ALL.lock().entry(user.uid).or_default().clone()
+}
+
+/// Fails unless the stores have room for `what`, which takes `needed` bytes.
+pub(super) fn require_room(node: &Node, what: &str, needed: u64) -> Result<()> {
+    let stores = node.state_dir.with_file_name(DIR);
+    let room = Capacity::available_for(&stores);
+    ensure!(
+        needed <= room,
+        "{what} take {} MiB, but {} has room for {} MiB",
+        needed.div_ceil(1 << 20),
+        stores.display(),
+        room >> 20
+    );
+    Ok(())
 }
 
 pub(super) fn note_event(node: &Node, job: u32, reason: String) {
@@ -180,6 +195,12 @@ pub(super) fn give(
     (top.attributes.mode, top.attributes.uid, top.attributes.extended) =
         (0o700, user.uid, Vec::new());
     let origin = Origin { top: tree.place.clone(), job: Some(job), label: Origin::LOST_RUN.into() };
+    // An attempt that fills the disk would leave it full until the next upkeep.
+    let space = |path: &PathBuf| -> Result<u64> {
+        let data = tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?.metadata()?;
+        Ok(data.blocks().saturating_mul(512))
+    };
+    require_room(node, "they", listing.keys().map(space).sum::<Result<_>>()?)?;
     let store = kept_store(node, user)?;
     // If it is dropped, the next recovery deletes it.
     let deposit = rights::as_user(user, || Ok(store.put(origin)?))?;

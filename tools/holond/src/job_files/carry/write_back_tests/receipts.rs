@@ -327,6 +327,19 @@ fn a_copy_stays_while_the_store_cannot_take_it() {
 }
 
 #[test]
+fn a_copy_that_does_not_fit_does_not_fill_the_store() {
+    holon_simkit::needs_root!();
+    let bench = Bench::new(false, "mkdir ../holon-replaced");
+    let (top, stores) = (bench.top.path(), Mounted(bench.top.path().join("holon-replaced")));
+    sh_as_root(top, "mount -t tmpfs -o size=1m,mode=755 store holon-replaced");
+    bench.work_in_copy();
+    sh(&bench.copy, "yes | head -c 2M >large");
+    bench.hear(|it| (it.forge().restarts, it.carried[0].copy_on) = (1, None));
+    assert!(bench.copy.join("large").exists());
+    assert!(holon_filetree::Capacity::available_for(&stores.0) > 900 << 10);
+}
+
+#[test]
 fn a_move_or_an_order_is_a_receipt() {
     holon_simkit::needs_root!();
     let moved = |bench: &Bench| {
