@@ -4,17 +4,23 @@
 use super::baseline;
 use super::merge::Merged;
 use super::replaced::{self, names, note_event};
+use crate::cluster::record::JobRecord;
 use crate::host::planted::{self, Bug};
 use crate::host::rights;
 use crate::job::carried::Place;
+use crate::job_files::blocked::refusal;
 use crate::job_files::copy::walk::Tree;
+use crate::job_files::JobFiles;
 use crate::node::Node;
-use anyhow::Result;
+use crate::rpc::{request, ACTION_TIME};
+use anyhow::{Context, Result};
 use holon_filetree::{Origin, Outcome};
 use nix::fcntl::OFlag;
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// How many files of each kind a report names. `files list` has all that are kept.
 const NAMES_MAX: usize = 20;
@@ -50,6 +56,41 @@ pub(super) fn check_room(node: &Node, tree: &Tree, merged: &Merged) -> Result<()
 /// The reports about held entries. Unlike that of [`replaced::report`], no later one replaces them.
 fn reports(place: &Place) -> PathBuf {
     place.copy().with_extension("displaced")
+}
+
+fn remembered(place: &Place) -> Vec<String> {
+    baseline::load(&reports(place)).ok().flatten().unwrap_or_default()
+}
+
+/// Gives the receiver of the job's directory with this index the sender's [`reports`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct AddReports(pub(super) JobRecord, pub(super) usize, pub(super) Vec<String>);
+request!(AddReports => ());
+
+pub(super) fn register(handle: &Arc<JobFiles>) {
+    handle.cluster.handlers.add(handle, |it, AddReports(record, index, sent), _| {
+        let add = || {
+            let path = record.carried.get(index).context("invalid request")?.path();
+            let place = Place::at(&it.node, &record, path);
+            let mut all = remembered(&place);
+            all.retain(|text| !sent.contains(text));
+            all.extend(sent);
+            // The latest ones of both nodes have to stay.
+            all.drain(..all.len().saturating_sub(2 * REPORTS_MAX));
+            baseline::put(&place, &reports(&place), &all)
+        };
+        add().map_err(refusal)
+    });
+}
+
+/// Sends the [`reports`] after a directory, because its write-back renews the job's record from
+/// those of the original's node.
+pub(super) fn forward(it: &JobFiles, record: &JobRecord, index: usize, to: u32) {
+    let all = remembered(&Place::of(&it.node, record, index));
+    if to != it.node.own() && !all.is_empty() {
+        // Release 0.3.0 does not know the request, and `files list` has the entries in any case.
+        let _ = it.cluster.call(to, &AddReports(record.clone(), index, all), ACTION_TIME);
+    }
 }
 
 fn inputs(place: &Place) -> PathBuf {
@@ -97,7 +138,23 @@ pub(super) fn report(
     // Every user can read events, so this names no file.
     let Some((event, text)) = text(false).zip(text(true)) else { return };
     note_event(node, job, event);
-    let mut all: Vec<String> = baseline::load(&reports(place)).ok().flatten().unwrap_or_default();
+    remember((job, place), text);
+}
+
+/// The report about the `files` of a copy that have become the entry `id` of the store.
+pub(super) fn of_copy(node: &Node, id: &str, files: &[PathBuf]) -> String {
+    format!(
+        "a rollback displaced {}{} in the job's copy; `clusterctl files recover {id} --to DIR` \
+         writes those versions to DIR on {}, which keeps them until `clusterctl files free {id}`",
+        count(files),
+        names(files, NAMES_MAX),
+        node.name()
+    )
+}
+
+/// Adds a report about a held entry.
+pub(super) fn remember((job, place): (u32, &Place), text: String) {
+    let mut all = remembered(place);
     all.push(text);
     all.drain(..all.len().saturating_sub(REPORTS_MAX));
     if let Err(error) = baseline::put(place, &reports(place), &all) {
@@ -122,7 +179,7 @@ pub(super) fn report_inputs((job, place): (u32, &Place), changed: &[PathBuf]) {
 
 /// The results of [`report`] and [`report_inputs`] for a place.
 pub(super) fn reported(place: &Place) -> Vec<String> {
-    let mut all: Vec<String> = baseline::load(&reports(place)).ok().flatten().unwrap_or_default();
+    let mut all = remembered(place);
     all.extend(baseline::load::<String>(&inputs(place)).ok().flatten());
     all
 }

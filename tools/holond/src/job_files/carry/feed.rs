@@ -1,9 +1,9 @@
 //! Sends a carried directory to a node, which may be this one.
 
-use super::ancestor;
 use super::destination::{
     Changes, CloseDirectory, CopyDirectory, Id, OpenDirectory, Purpose, Step,
 };
+use super::{ancestor, displaced};
 use crate::cluster::record::JobRecord;
 use crate::job_files::copy::listing::{Chunks, Listing};
 use crate::job_files::copy::mirror::Supply;
@@ -69,10 +69,15 @@ impl<'a> Feed<'a> {
         tree: Tree,
         to: u32,
     ) -> Result<Self> {
-        if !matches!(request.purpose, Purpose::Fetch(..)) {
+        let is_fetch = matches!(request.purpose, Purpose::Fetch(..));
+        if !is_fetch {
             ancestor::forward(it, &request.record, request.index, to)?;
         }
         let id = call(it, to, request, &[])?;
+        if !is_fetch {
+            // From now on, the receiver does not take them for garbage.
+            displaced::forward(it, &request.record, request.index, to);
+        }
         Ok(Self { it, to, id, tree, scanner: Scanner::default(), sent: Listing::new() })
     }
 

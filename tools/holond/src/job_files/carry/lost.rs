@@ -2,7 +2,7 @@
 //! other goes to the store of its user, because a lost run may have written in it.
 
 use super::fetch::ReleaseResults;
-use super::replaced;
+use super::{displaced, replaced};
 use crate::cluster::record::group::Group;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
@@ -169,7 +169,7 @@ pub(super) fn dispose(
         };
         let receipt = match it.carried.copies.take(copy).or_else(succession) {
             Some(receipt) => receipt,
-            None => keep(it, copy, &Vec::from_iter(noted.iter().chain(known)), &Listing::new())?,
+            None => keep(it, copy, &Vec::from_iter(noted.iter().chain(known)), &Listing::new())?.0,
         };
         delete(copy, &receipt)
     };
@@ -188,7 +188,13 @@ fn delete(copy: &Path, receipt: &Receipt) -> Result<()> {
 }
 
 /// Puts a copy of one of these runs into the store, without the files that are in `durable`.
-fn keep(it: &JobFiles, copy: &Path, runs: &[&JobRecord], durable: &Listing) -> Result<Receipt> {
+/// The text tells its user where the others are.
+fn keep(
+    it: &JobFiles,
+    copy: &Path,
+    runs: &[&JobRecord],
+    durable: &Listing,
+) -> Result<(Receipt, Option<String>)> {
     // The job table may have been lost.
     let record = *runs.first().context("nothing tells whose files these are")?;
     let (failures, what) = (&it.carried.copies.failures, "cannot save the files of its lost run");
@@ -205,13 +211,13 @@ fn keep(it: &JobFiles, copy: &Path, runs: &[&JobRecord], durable: &Listing) -> R
                 durable.get(path).map(|it| it.fingerprint()) == Some(item.fingerprint());
             item.is_directory() || !is_durable && !planted::has_bug(Bug::DeleteLostCopy)
         });
-        replaced::give(&it.node, record.job, (&tree, &listing), &record.account).map(|()| Deposited)
+        replaced::give(&it.node, record.job, (&tree, &listing), &record.account)
     };
     let deposited = give().context(what).inspect_err(|error| {
         log::warn!("job {}: {error:#}; they stay in {}", record.job, copy.display());
         failures.lock().insert(copy.into(), Instant::now());
     });
-    deposited.map(|it| Receipt::confirmed(&it))
+    deposited.map(|report| (Receipt::confirmed(&Deposited), report))
 }
 
 /// The directory in which a restore builds a copy, and which then gets the one that it displaces.
@@ -240,13 +246,21 @@ impl Displacement {
 
     /// Disposes of what is in `fresh`. `restored` is the listing of the checkpoint. After a failure
     /// the next tick tries again.
-    pub(super) fn end(self, it: &JobFiles, record: &JobRecord, restored: &Listing) {
+    pub(super) fn end(
+        self,
+        it: &JobFiles,
+        (record, place): (&JobRecord, &Place),
+        restored: &Listing,
+    ) {
         let receipt = it.carried.copies.take(&self.copy);
+        let keep = || -> Result<Receipt> {
+            let (receipt, report) = keep(it, &self.fresh, &[record], restored)?;
+            report.into_iter().for_each(|text| displaced::remember((record.job, place), text));
+            Ok(receipt)
+        };
         let Ok(found) = fs::metadata(&self.fresh) else { return };
         let ended = match Some(found.ino()) == self.displaced {
-            true => receipt
-                .map_or_else(|| keep(it, &self.fresh, &[record], restored), Ok)
-                .and_then(|receipt| delete(&self.fresh, &receipt)),
+            true => receipt.map_or_else(keep, Ok).and_then(|receipt| delete(&self.fresh, &receipt)),
             false => discard::remove_own_tree(&self.fresh).map_err(Into::into),
         };
         if let Err(error) = ended {

@@ -87,6 +87,7 @@ impl Drop for Claim<'_> {
 pub(crate) fn register(handle: &Arc<JobFiles>) {
     ancestor::register(handle);
     destination::register(handle);
+    displaced::register(handle);
     fetch::register(handle);
     results::register(handle);
 }

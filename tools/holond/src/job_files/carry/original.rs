@@ -362,9 +362,9 @@ impl Original {
     }
 
     /// Does what can wait until a returning job runs again: it updates the baseline, and keeps the
-    /// previous versions. Returns what the user has to know about them.
-    pub(super) fn close(&mut self) -> Option<String> {
-        let applied = self.applied.take()?;
+    /// previous versions. It reports them to [`replaced::reported`].
+    pub(super) fn close(&mut self) {
+        let Some(applied) = self.applied.take() else { return };
         let outcome = applied.outcome();
         let failed: HashSet<_> = outcome.problems.iter().map(|it| it.0.as_path()).collect();
         for (path, known) in self.intent.iter().filter(|_| outcome.is_applied) {
@@ -381,10 +381,9 @@ impl Original {
         let warn = |error: &anyhow::Error| log::warn!("job {}: {error:#}", self.record.job);
         // If this has failed, the next attempt finds the intent.
         tidied.err().iter().for_each(warn);
-        let outcome = self.update.finish(applied).inspect_err(warn).ok()?;
+        let Ok(outcome) = self.update.finish(applied).inspect_err(warn) else { return };
         let at = (self.record.job, &self.place);
         displaced::report(&self.node, at, self.update.origin(), &outcome, &self.revived);
-        replaced::reported(&self.place)
     }
 }
 

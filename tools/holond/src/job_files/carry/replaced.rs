@@ -182,16 +182,18 @@ pub(super) fn recover(it: &JobFiles, user: &Account, top: Option<&Path>) -> Resu
 }
 
 /// Puts the files of a lost run's copy, which has this listing, into the store of their user.
+/// Returns the report, unless there are none.
 pub(super) fn give(
     node: &Node,
     job: u32,
     (tree, present): (&Tree, &Listing),
     user: &Account,
-) -> Result<()> {
+) -> Result<Option<String>> {
     let files = present.iter().filter(|it| matches!(it.1.form, Form::File(_) | Form::Link(_)));
+    let files: Vec<PathBuf> = files.map(|it| it.0.clone()).collect();
     let entry = |path: &Path| (path.into(), Item { same_as: None, ..present[path].clone() });
-    let mut listing: Listing = files.flat_map(|it| it.0.ancestors()).map(entry).collect();
-    let Some(top) = listing.get_mut(Path::new("")) else { return Ok(()) };
+    let mut listing: Listing = files.iter().flat_map(|it| it.ancestors()).map(entry).collect();
+    let Some(top) = listing.get_mut(Path::new("")) else { return Ok(None) };
     (top.attributes.mode, top.attributes.uid, top.attributes.extended) =
         (0o700, user.uid, Vec::new());
     let origin = Origin { top: tree.place.clone(), job: Some(job), label: Origin::LOST_RUN.into() };
@@ -215,7 +217,7 @@ pub(super) fn give(
         job,
         format!("`clusterctl files recover {id}` gets the files of its lost run"),
     );
-    Ok(())
+    Ok(Some(displaced::of_copy(node, &id, &files)))
 }
 
 /// Recovers and expires in all stores, when the daemon has started and then from time to time.

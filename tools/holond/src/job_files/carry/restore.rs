@@ -8,7 +8,7 @@ use super::destination::SetBaseline;
 use super::moving::{resume_originals, usable_original};
 use super::original::{self, Original, Sequel};
 use super::save::{stored_len, Entries, StoredFiles, ETC, FILES};
-use super::{empty_tree, lost};
+use super::{empty_tree, lost, replaced};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::{log_path, JobRecord, LOG_DIR};
 use crate::cluster::table::store::{self, STATE_DIR};
@@ -205,6 +205,9 @@ impl Files {
             };
             let is_copy =
                 placing.run(&mut record).with_context(|| format!("cannot restore {shown}"))?;
+            // An attempt that has failed later may have displaced the files already.
+            let changes = replaced::reported(&Place::of(&it.node, &record, index));
+            record.carried[index].changes = changes.or_else(|| placing.before?.changes.clone());
             record.carried[index].copy_on = is_copy.then_some(own);
             mounts.push(mount(&it.node, &record, index, is_copy));
         }
@@ -253,7 +256,6 @@ impl Placing<'_> {
     /// Returns whether the job has got a private copy.
     fn run(&self, record: &mut JobRecord) -> Result<bool> {
         let (it, index, own) = (self.it, self.index, Some(self.it.node.own()));
-        record.carried[index].changes = self.before.and_then(|it| it.changes.clone());
         if record.account.is_tenant {
             // The path and the node's name are those of another cluster.
             record.carried[index].node = None;
@@ -281,7 +283,7 @@ impl Placing<'_> {
         // The record may name the present copy, which must stay complete until it is replaced.
         let displacement = lost::Displacement::begin(&place)?;
         let copied = self.copy(record, &place, &displacement.fresh);
-        displacement.end(it, record, &self.listing);
+        displacement.end(it, (record, &place), &self.listing);
         copied.map(|()| true)
     }
 
@@ -352,7 +354,7 @@ impl Placing<'_> {
     }
 
     /// Undoes what the job has written since the checkpoint, or fails if it cannot go on there.
-    fn roll_back(&self, record: &mut JobRecord) -> Result<()> {
+    fn roll_back(&self, record: &JobRecord) -> Result<()> {
         if self.is_import() {
             return self.check_equal(record);
         }
@@ -365,8 +367,7 @@ impl Placing<'_> {
             self.report(&original.tree.place, len);
         }
         original.commit(self.it)?;
-        let changes = &mut record.carried[self.index].changes;
-        *changes = original.close().or(changes.take());
+        original.close();
         Ok(())
     }
 

@@ -144,7 +144,7 @@ fn deliver(
         let changes = it.cluster.call(to, &GetChanges(record.clone(), index), ACTION_TIME);
         let changes = changes.ok().flatten();
         update(it, record, index, |it| {
-            (it.copy_on, it.problem, it.changes) = (None, None, changes);
+            (it.copy_on, it.problem, it.changes) = (None, None, changes.or(it.changes.take()));
         })?;
     }
     let copy = Place::of(&it.node, record, index).copy();

@@ -12,6 +12,7 @@ use crate::job::carried::mount;
 use crate::job::lifecycle::end::durable;
 use crate::job::witnesses;
 use crate::job::writes::{Author, Scope, Writes};
+use crate::job_files::carry::displaced::AddReports;
 use crate::job_files::carry::fetch::ReleaseResults;
 use crate::job_files::carry::results::tick;
 use crate::job_files::carry::{kept_store, moving};
@@ -300,6 +301,23 @@ fn a_rollback_keeps_what_only_the_displaced_copy_has() {
         assert_eq!(sh(&bench.copy, "ls"), "input\n");
         assert_eq!((bench.kept_sets().len(), bench.kept("*")), (1, "done\n".into()));
     }
+}
+
+#[test]
+fn the_files_of_a_displaced_copy_are_named_until_the_end() {
+    holon_simkit::needs_root!();
+    let bench = Bench::new(true, "echo 1 >input");
+    let reader = bench.checkpoint(|it| it.is_partial = true);
+    bench.work_in_copy();
+    assert!(bench.roll_back(&reader, None));
+    let note = bench.record().carried.remove(0).changes.expect("told");
+    let advice = format!("`clusterctl files recover {} --to DIR`", bench.kept_sets()[0]);
+    assert!(note.contains("displaced 1 file (result)") && note.contains(&advice), "{note}");
+    // The job has been rolled back on another node too.
+    let reports = AddReports(bench.record(), 0, vec![note.clone(), "later".into()]);
+    bench.it.cluster.call(0, &reports, ACTION_TIME).expect("added");
+    assert_eq!(bench.end(), None);
+    assert_eq!(bench.record().carried[0].changes, Some(format!("{note}; later")));
 }
 
 #[test]

@@ -148,6 +148,35 @@ fn a_run_since_the_boot_is_undone_although_its_checkpoint_is_older() {
 }
 
 #[test]
+fn a_restore_names_what_an_interrupted_attempt_has_displaced() {
+    holon_simkit::needs_root!();
+    let mut it = Recorded::new("echo 1 >rows");
+    let reader = it.checkpoint();
+    it.job("echo 2 >>rows");
+    assert!(!it.roll_back(&reader));
+    // The daemon has died before it has stored the record.
+    it.bench.it.cluster.change_job(JOB, |it| it.carried[0].changes = None);
+    assert!(!it.roll_back(&reader));
+    it.bench.assert_told("replaced 1 file (rows)");
+}
+
+#[test]
+fn what_the_user_writes_during_a_gap_in_the_record_stays() {
+    holon_simkit::needs_root!();
+    let mut it = Recorded::new("mkdir out");
+    it.job("echo 1 >summary");
+    let reader = it.checkpoint();
+    it.job("echo 2 >>summary");
+    it.user("echo mine | tee -a out/notes summary");
+    // This leaves the same gap as a stop of the daemon.
+    it.bench.it.jobs.writes.expect_write_back(&it.bench.record());
+    assert!(it.roll_back(&reader));
+    it.job("echo 3 >out/new");
+    let files = "out/new:3 out/notes:mine summary:1 summary:2 summary:mine";
+    assert_eq!((it.bench.end(), it.bench.files()), (None, files.into()));
+}
+
+#[test]
 fn what_the_job_has_written_again_expires() {
     holon_simkit::needs_root!();
     let mut it = Recorded::new("echo 1 >rows");
