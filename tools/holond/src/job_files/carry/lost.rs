@@ -69,14 +69,19 @@ struct Succession;
 impl Confirmation for Succession {}
 
 impl Succession {
-    fn of(it: &JobFiles, copy: &Path, then: u32, now: &JobRecord) -> Option<Self> {
+    /// `then` is the noted run. Release 0.3.0 has noted only some, so any loss may concern its copies.
+    fn of(it: &JobFiles, copy: &Path, then: Option<&JobRecord>, now: &JobRecord) -> Option<Self> {
         let carried = now.carried.iter().find(|one| is_copy_of(it, copy, (now, one.path())));
         let is_named = carried.is_some_and(|one| one.copy_on == Some(it.node.own()));
         // A problem without a copy tells that the copy was fetched or discarded.
         let is_released = carried.is_some_and(|one| one.copy_on.is_none() && one.problem.is_some());
-        // The job may have resumed on a node that has failed before it became the home.
-        let is_lost = matches!(now.state(), JobState::Lost | JobState::Fenced);
-        (losses(now) <= then && !is_named && (!is_lost || is_released)).then_some(Self)
+        // The job may have resumed on a node that has failed before it became the home. Killing
+        // the lost job then makes it an ended one.
+        let is_unconfirmed = then.is_some_and(|it| it.moving_to.is_some() && it.moves == now.moves);
+        let is_lost = matches!(now.state(), JobState::Lost | JobState::Fenced)
+            || is_unconfirmed && now.state() == JobState::Ended;
+        let has_lost_run = losses(now) > then.map_or(0, losses);
+        (!has_lost_run && !is_named && (!is_lost || is_released)).then_some(Self)
     }
 }
 
@@ -154,12 +159,11 @@ pub(super) fn dispose(
     let present = |then: &JobRecord| {
         let now = known.iter().find(|now| now.job == then.job).cloned();
         let now = now.or_else(|| it.cluster.job(then.job))?;
-        (now.started == then.started).then(|| (losses(then), now))
+        (now.started == then.started).then_some(now)
     };
-    // Release 0.3.0 has noted only some runs, so any loss may concern its copies.
     let runs: Vec<_> = match noted.is_empty() {
-        true => known.iter().map(|now| (0, now.clone())).collect(),
-        false => noted.iter().filter_map(present).collect(),
+        true => known.iter().map(|now| (None, now.clone())).collect(),
+        false => noted.iter().filter_map(|then| Some((Some(then), present(then)?))).collect(),
     };
     let one = |copy: &PathBuf| {
         let succession = || {

@@ -15,7 +15,7 @@ use crate::job::writes::{Author, Scope, Writes};
 use crate::job_files::carry::displaced::AddReports;
 use crate::job_files::carry::fetch::ReleaseResults;
 use crate::job_files::carry::results::tick;
-use crate::job_files::carry::{kept_store, moving};
+use crate::job_files::carry::{kept_store, lost, moving};
 use crate::rpc::ACTION_TIME;
 use holon_checkpoint_file::Reader;
 use holon_filetree::Retention;
@@ -288,6 +288,18 @@ fn an_arriving_portable_job_notes_its_run_and_keeps_the_copy_of_a_lost_one() {
         moving::prepare(&bench.it, &next).expect("prepared");
         assert_eq!((bench.kept_sets().len(), bench.kept("result")), (1, "done\n".into()));
     }
+}
+
+#[test]
+fn the_copy_of_a_move_that_was_never_confirmed_outlasts_a_kill() {
+    holon_simkit::needs_root!();
+    let bench = Bench::new(false, ":");
+    bench.work_in_copy();
+    let arriving = JobRecord { moving_to: Some(0), ..bench.record() };
+    lost::note_run(&bench.it, &arriving).expect("noted");
+    bench.hear(|it| (it.forge().state, it.carried[0].copy_on) = (JobState::Ended, None));
+    assert!(!bench.copy.exists());
+    assert_eq!(bench.kept("result"), "done\n");
 }
 
 #[test]
