@@ -140,7 +140,8 @@ def conflict():
     with killing(start(work)) as job:
         move(job, "node2")
         before = sh(f"echo mine >latest; {DIGESTS}", work)
-        sh(f"clusterctl job exec {job} -- cat {work}/latest")
+        # Only a file that both have written is a conflict. The next step replaces this one.
+        sh(f"clusterctl job exec {job} -- sh -ec 'echo job >{work}/latest'")
         move(job, "node1")
         same(copies(job), ["node1"])
         has(finish(job, 125), f"{work}/latest has changed")
@@ -245,6 +246,23 @@ def rolled_back() -> None:
         eventually("the second half", lambda: "step 12" in sh(f"clusterctl job logs {job}"))
         said = sh(f"clusterctl job kill {job} -s USR1; clusterctl job wait {job}")
         has(said, "a rollback replaced")
+
+
+def rolled_back_away() -> None:
+    """What a rollback displaces in a copy is named until the end, even after a further move."""
+    work, words = fresh("rolled-back-away"), "a rollback displaced 1 file (out)"
+    with killing(start(work)) as job:
+        move(job, "node2")
+        sh(f"clusterctl checkpoint {job}")
+        sh(f"clusterctl job exec {job} -- sh -ec 'echo lost >{work}/out'")
+        has(sh(f"clusterctl restore {job}"), words)
+        move(job, "node3")
+        has(sh(f"clusterctl job show {job}"), words)
+        has(finish(job), words)
+    same(sh(DIGESTS, work), FILES)
+    [name] = [it["id"] for it in kept_items(job, "versions") if it["node"] == "node2"]
+    sh(f"clusterctl files recover {name} --to /home/user/displaced")
+    same(on("node2", "cd /home/user; cat displaced/*; rm -r displaced"), "lost")
 
 
 def common_input() -> None:

@@ -15,10 +15,13 @@ pub(super) fn directory(cluster: &mut Cluster) -> Result<()> {
     play(cluster, "checkpoint/carry.py refusals round_trip gone exported")
 }
 
-/// What was kept can be listed, delivered, recovered and freed, and a copy keeps restrictions. One
-/// job of a sweep is rolled back alone, another from a second node, and two carry a common input.
+/// What was kept can be listed, delivered, recovered and freed, and a copy keeps restrictions. Jobs
+/// are rolled back in a sweep, from a second node and in a copy, and two carry a common input.
 pub(super) fn kept(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "checkpoint/carry.py kept restricted sweep rolled_back common_input")
+    play(
+        cluster,
+        "checkpoint/carry.py kept restricted sweep rolled_back rolled_back_away common_input",
+    )
 }
 
 /// A write-back to a full disk leaves the old version.
