@@ -62,8 +62,8 @@ pub(crate) struct ReleaseResults {
 }
 request!(ReleaseResults => ());
 
-/// Has the receiver write back the copies that it has of a job which has ended or is lost, even if
-/// files that the job has only read have changed. The reply says what was replaced and removed.
+/// Has the receiver write back the copies that it has of a job which has ended or is lost, even
+/// over doubtful entries. The reply says what was replaced and removed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RetryWriteBack {
     pub(crate) job: u32,

@@ -69,7 +69,7 @@ struct Succession;
 impl Confirmation for Succession {}
 
 impl Succession {
-    /// `then` is the noted run. Release 0.3.0 has noted only some, so any loss may concern its copies.
+    /// `then` is the noted run. Without one, as after release 0.3.0, any loss may concern the copy.
     fn of(it: &JobFiles, copy: &Path, then: Option<&JobRecord>, now: &JobRecord) -> Option<Self> {
         let carried = now.carried.iter().find(|one| is_copy_of(it, copy, (now, one.path())));
         let is_named = carried.is_some_and(|one| one.copy_on == Some(it.node.own()));
