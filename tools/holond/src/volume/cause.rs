@@ -31,11 +31,13 @@ pub(super) enum Cause {
     AfterBackup,
     /// It is [undated](super::undated), and does not match the other copy.
     Undated,
+    /// It would be refilled, but the other copy lacks the volume's file system.
+    Spared,
 }
 
 impl Cause {
     pub(super) fn is_backup(self) -> bool {
-        self != Self::Undated
+        matches!(self, Self::Backup | Self::AfterBackup)
     }
 }
 
@@ -49,7 +51,7 @@ impl Record {
     /// Follows the state of the copy, and returns whether the cause still holds.
     fn holds(&mut self, status: Option<Status>, is_stale: bool, now: Instant) -> bool {
         match (self.cause, status) {
-            (Cause::Undated, Some(_)) => return false,
+            (Cause::Undated | Cause::Spared, Some(_)) => return false,
             (_, Some(it)) if it.own == Data::Failed => return false,
             (Cause::AfterBackup, Some(it)) if it.is_in_sync() && !is_stale => {
                 self.until = self.until.min(now + LINGER_TIME);

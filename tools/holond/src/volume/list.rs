@@ -46,10 +46,14 @@ impl Answers {
             let is_restored = self.restored.entry(copy.node).or_insert_with(ask).contains(name);
             let ask = || cause::ask(cluster, copy.node).unwrap_or_default();
             let cause = self.causes.entry(copy.node).or_insert_with(ask).get(name).copied();
-            let why = unusable(cluster, named, (copy, other), is_restored).or_else(|| {
-                let is_undated = cause == Some(Cause::Undated) && volume.stale.is_none();
-                is_undated.then(|| undated(cluster, named, (copy, other)))
-            });
+            let why = unusable(cluster, named, (copy, other), is_restored);
+            let why = match cause {
+                Some(Cause::Spared) => Some(spared(cluster, named, (copy, other))),
+                Some(Cause::Undated) if volume.stale.is_none() => {
+                    why.or_else(|| Some(undated(cluster, named, (copy, other))))
+                }
+                _ => why,
+            };
             if let Some(why) = why {
                 return Some(("degraded", why));
             }
@@ -78,7 +82,7 @@ fn planned(cause: Cause, status: Option<Status>) -> Option<&'static str> {
     match cause {
         Cause::Backup => Some("is being read by `clusterctl volume backup`"),
         Cause::AfterBackup => Some("is catching up after `clusterctl volume backup`"),
-        Cause::Undated => None,
+        Cause::Undated | Cause::Spared => None,
     }
 }
 
@@ -88,6 +92,15 @@ fn undated(cluster: &Cluster, named: &Named, (copy, other): (&Replica, &Replica)
     format!(
         "the copy on {node} may be older or damaged, and the one on {other_name} is down or \
          differs; start that node, or choose the good copy with {this} or {that}"
+    )
+}
+
+fn spared(cluster: &Cluster, named: &Named, (copy, other): (&Replica, &Replica)) -> String {
+    let [node, other] = [copy, other].map(|it| cluster.node.config.name(it.node));
+    let (name, accept) = (&named.name, named.accept_command(cluster, copy.node, true));
+    format!(
+        "the copy on {node} is not refilled, because the one on {other} lacks the file system; \
+         repair that with `clusterctl volume mount {name} --device`, or give it up with {accept}"
     )
 }
 
@@ -249,5 +262,11 @@ mod tests {
             assert_eq!(trouble("Diskless", Some(cause)).0, "degraded");
         }
         assert_eq!(trouble("UpToDate", None).0, "degraded");
+    }
+
+    #[test]
+    fn a_copy_that_is_spared_is_offered_in_place_of_the_damaged_one() {
+        let (state, line) = trouble("UpToDate", Some(Cause::Spared));
+        assert!(state == "degraded" && line.contains("accept data node2 --older"), "{line}");
     }
 }

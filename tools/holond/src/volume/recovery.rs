@@ -68,6 +68,7 @@ pub(super) fn renew(
     ensure!(named.volume.stamps.get(&own) != Some(&Stamp::GIVEN_UP), "it has been given up");
     named.volume.survivor_of(own)?;
     ensure!(ask(cluster, named, resource.peer)?.is_some_and(Status::has_data), Refusal::LastCopy);
+    undated::check_refill(cluster, named, resource)?;
     log::warn!("volume {}: this copy {why}; refilling it", named.name);
     if named.volume.is_in_repair {
         // `Replace` would end the repair, or be refused. To mark one's own copy needs no ownership.
@@ -138,11 +139,12 @@ pub(super) fn accept(cluster: &Arc<Cluster>, name: &str, may_be_older: bool) -> 
         let (node, volume) = (cluster.node.own(), &named.volume);
         let resource = Resource::of(&cluster.node.config, named).context("it has no copy")?;
         ensure!(!resource.is(|it| it.is_primary), "its copy is in use already");
-        check_absent(cluster, named, resource.peer)?;
+        let is_damaged = check_absent(cluster, named, resource.peer)?;
         resource.stop()?;
         let is_older = match stamp::verify(cluster, named) {
             Err(error) if error.is::<stamp::Restored>() => true,
-            result => result.map(|()| !volume.is_current_on(node))?,
+            // `fsck` may yet find later writes in a damaged copy, so that must be kept.
+            result => result.map(|()| is_damaged || !volume.is_current_on(node))?,
         };
         ensure!(!is_older || may_be_older, "its copy lacks writes; add --older to do without them");
         resource.start(false)?;
@@ -164,21 +166,23 @@ pub(super) fn accept(cluster: &Arc<Cluster>, name: &str, may_be_older: bool) -> 
     })
 }
 
-/// Fails if the other copy can be used, or may still be in use.
-fn check_absent(cluster: &Arc<Cluster>, named: &Named, peer: u32) -> Result<()> {
+/// Fails if the other copy can be used, or may still be in use. Returns whether it is current and
+/// running, but lacks the file system.
+fn check_absent(cluster: &Arc<Cluster>, named: &Named, peer: u32) -> Result<bool> {
     let name = cluster.node.config.name(peer);
     if !cluster.is_up(peer) {
         let is_fenced = cluster.node.config.node(peer).is_none()
             || lease::confirm_fenced(cluster, peer, Reach::Home);
         ensure!(is_fenced, "a quorum has not confirmed that {name} is down; try again");
-        return Ok(());
+        return Ok(false);
     }
     let status = ask(cluster, named, peer).context("start holond there, or turn it off")?;
-    let is_usable = |it: Status| it.has_data() && named.volume.is_current_on(peer);
-    if status.is_some_and(|it| it.is_primary || is_usable(it)) {
+    let is_current = status.is_some_and(Status::has_data) && named.volume.is_current_on(peer);
+    let is_in_use = status.is_some_and(|it| it.is_primary);
+    if is_in_use || (is_current && !undated::is_damaged(cluster, named, peer)?) {
         bail!("the copy on {name} is available; see `clusterctl volume list`");
     }
-    Ok(())
+    Ok(is_current)
 }
 
 #[cfg(test)]

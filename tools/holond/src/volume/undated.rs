@@ -31,6 +31,7 @@ pub(super) struct Description {
     status: Option<Status>,
     /// A hash of the superblock, which changes when the file system is used.
     digest: String,
+    has_file_system: bool,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -67,7 +68,40 @@ fn digest(resource: &Resource<'_>) -> Result<String> {
 pub(super) fn describe(cluster: &Cluster, name: &str) -> Result<Description> {
     let named = catalog::find(cluster, name)?;
     let resource = Resource::of(&cluster.node.config, &named).context(Refusal::NoCopy)?;
-    Ok(Description { status: resource.status(), digest: digest(&resource)? })
+    let has_file_system = resource.content()?.has_file_system();
+    Ok(Description { status: resource.status(), digest: digest(&resource)?, has_file_system })
+}
+
+fn ask(cluster: &Cluster, named: &Named, peer: u32) -> Option<Description> {
+    let request = DescribeReplica { name: named.name.clone() };
+    owner::is_alive(cluster, peer).then(|| cluster.call(peer, &request, QUERY_TIME).ok())?
+}
+
+/// Whether a node runs a release that cannot describe its copy.
+fn is_older_release(cluster: &Cluster, node: u32) -> bool {
+    let version = cluster.state().versions.get(&node).and_then(|it| it.parse::<u32>().ok());
+    version.is_some_and(|it| it < VERSION)
+}
+
+/// Whether the copy on `peer` lacks the volume's file system, as far as its release can tell.
+pub(super) fn is_damaged(cluster: &Cluster, named: &Named, peer: u32) -> Result<bool> {
+    let answer = ask(cluster, named, peer).map(|it| !it.has_file_system);
+    let answer = answer.or_else(|| is_older_release(cluster, peer).then_some(false));
+    answer.with_context(|| format!("cannot ask {} about its copy", cluster.node.config.name(peer)))
+}
+
+/// Fails if a refill would overwrite the only copy that has the volume's file system. It may have
+/// been restored because of the damage to the other one.
+pub(super) fn check_refill(
+    cluster: &Cluster,
+    named: &Named,
+    resource: &Resource<'_>,
+) -> Result<()> {
+    if resource.content()?.has_file_system() && is_damaged(cluster, named, resource.peer)? {
+        cause::record(cluster, named, Cause::Spared);
+        bail!("the other copy lacks the volume's file system, so this one is kept");
+    }
+    Ok(())
 }
 
 /// Judges a current copy by the other current one. No write has completed since they have parted,
@@ -87,20 +121,19 @@ fn compare(digest: &str, was_primary: bool, other: Option<Description>) -> Verdi
 /// refilled. `named` must be up to date.
 pub(super) fn verify(cluster: &Cluster, named: &Named, resource: &Resource<'_>) -> Result<()> {
     let (own, peer, content) = (cluster.node.own(), resource.peer, resource.content()?);
-    let version = cluster.state().versions.get(&peer).and_then(|it| it.parse::<u32>().ok());
     let verdict = match named.volume.stale {
         _ if !is_undated(named, own, content) => Verdict::Start,
         Some(node) if node == own => Verdict::Refill,
         // There is nothing to compare it with.
         Some(_) => Verdict::Start,
-        None if version.is_some_and(|it| it < VERSION) => Verdict::Start,
-        None => {
-            let request = DescribeReplica { name: named.name.clone() };
-            let ask = || cluster.call(peer, &request, QUERY_TIME).ok();
-            let was_primary = content.metadata.is_some_and(|it| it.was_primary);
-            let other = owner::is_alive(cluster, peer).then(ask).flatten();
-            compare(&digest(resource)?, was_primary, other)
-        }
+        None => match ask(cluster, named, peer) {
+            // That release would start it too, unless it is damaged.
+            None if is_older_release(cluster, peer) && content.has_file_system() => Verdict::Start,
+            other => {
+                let was_primary = content.metadata.is_some_and(|it| it.was_primary);
+                compare(&digest(resource)?, was_primary, other)
+            }
+        },
     };
     match verdict {
         Verdict::Start => Ok(()),
@@ -119,13 +152,43 @@ mod tests {
     use crate::volume::drbd::tests::status_of;
     use holon_cluster_state::volumes::Storage;
 
-    /// Whether node 0 starts the image, and if not, whether it refills it. Node 1 is down.
-    fn start(image: &Image, mut named: Named) -> Result<(), bool> {
+    /// Calls `act` for the image as the copy on node 0. Node 1 has this version, and is down.
+    fn with_copy<T>(
+        image: &Image,
+        mut named: Named,
+        version: u32,
+        act: impl FnOnce(&Cluster, &Named, &Resource<'_>) -> T,
+    ) -> T {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
+        cluster.state().versions.insert(1, version.to_string());
         let Storage::Mirror(mirror) = &mut named.volume.storage else { unreachable!() };
         mirror.replicas[0].path = Some(image.path());
         let resource = Resource::of(&cluster.node.config, &named).expect("a copy");
-        verify(&cluster, &named, &resource).map_err(|it| it.is::<Undated>())
+        act(&cluster, &named, &resource)
+    }
+
+    /// Whether node 0 starts the image, and if not, whether it refills it.
+    fn start(image: &Image, named: Named) -> Result<(), bool> {
+        with_copy(image, named, VERSION, verify).map_err(|it| it.is::<Undated>())
+    }
+
+    #[test]
+    fn only_a_sound_copy_meets_one_of_the_previous_release_unchecked() {
+        let image = Image::new();
+        let starts = |stamp| with_copy(&image, volume(None, stamp), VERSION - 1, verify).is_ok();
+        assert!(starts(WAIVED));
+        image.write(0, &[0; 4096]);
+        assert!(!starts(STAMP));
+    }
+
+    #[test]
+    fn a_file_system_is_not_overwritten_before_the_other_node_has_reported_its_own() {
+        let image = Image::new();
+        let may_refill =
+            |version| with_copy(&image, volume(Some(0), WAIVED), version, check_refill).is_ok();
+        assert_eq!([VERSION, VERSION - 1].map(may_refill), [false, true]);
+        image.write(0, &[0; 4096]);
+        assert!(may_refill(VERSION), "it has none to lose");
     }
 
     #[test]
@@ -165,7 +228,11 @@ mod tests {
         ] {
             let status = other.map(|it| status_of(&format!("cs:WFConnection ro:{it}/DUnknown"), 0));
             let verdicts = [("a", false), ("a", true), ("b", false)].map(|(own, was_primary)| {
-                compare(own, was_primary, Some(Description { status, digest: "a".into() }))
+                compare(
+                    own,
+                    was_primary,
+                    Some(Description { status, digest: "a".into(), has_file_system: true }),
+                )
             });
             assert_eq!(verdicts, expected, "{other:?}");
         }

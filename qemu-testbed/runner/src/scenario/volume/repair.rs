@@ -14,6 +14,9 @@ const DISK: &str = "/var/tmp/standby.img";
 const BACKUP: &str = "/var/tmp/data.backup";
 const OLD: &str = "/var/tmp/data.old";
 const MOUNT: &str = "clusterctl volume mount data /mnt";
+const OPEN: &str = "device=$(clusterctl volume mount data --device)";
+const FORMAT: &str = "mkfs.ext4 -qF -E nodiscard $device";
+const SPARED: &str = "clusterctl volume list | grep 'the copy on node1 is not refilled'";
 const UNMOUNT: &str = "clusterctl volume unmount data";
 const REFILLS: &str = "journalctl -b -u holond | grep -c 'cannot be verified; refilling'";
 
@@ -38,6 +41,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     restored_standby(cluster, &device)?;
     has_lines(cluster, 2, DISK, &synced(cluster, 1, job)?)?;
     destroyed_superblock(cluster)?;
+    restored_over_damage(cluster, &device)?;
     restored_owner(cluster)?;
 
     let restore = format!("dd if={BACKUP} of=$device bs=1M conv=fsync");
@@ -84,11 +88,23 @@ fn destroyed_superblock(cluster: &Cluster) -> Result<()> {
     restart(cluster, &[(1, ":"), (2, ":")])?;
     is_whole(cluster)?;
     refused(cluster, 1, MOUNT, "--device")?;
-    on_device(cluster, 1, "mkfs.ext4 -qF -E nodiscard $device", "has no ext4 or XFS file system")
+    on_device(cluster, 1, FORMAT, "has no ext4 or XFS file system")
+}
+
+/// Root restores node1's copy to undo the damage, which node2's running copy still has.
+fn restored_over_damage(cluster: &Cluster, device: &str) -> Result<()> {
+    restart(cluster, &[(1, &format!("cp {OLD} {IMAGE}"))])?;
+    succeeds(cluster, 3, SPARED)?;
+    cluster.sh(1, &format!("cmp {OLD} {IMAGE}"))?;
+    refused(cluster, 3, "clusterctl volume accept data node1", "--older")?;
+    cluster.sh(3, "clusterctl volume accept data node1 --older")?;
+    cluster.sh(3, &format!("clusterctl volume replace data node2 node2:{device} --overwrite"))?;
+    is_whole(cluster)
 }
 
 /// Both copies stop while they have no stamps, and one is restored. Only root knows which.
 fn restored_owner(cluster: &Cluster) -> Result<()> {
+    cluster.sh(1, &format!("{OPEN} && {FORMAT}"))?;
     restart(cluster, &[(1, &format!("cp {OLD} {IMAGE}")), (2, ":")])?;
     succeeds(
         cluster,
@@ -97,13 +113,12 @@ fn restored_owner(cluster: &Cluster) -> Result<()> {
     )?;
     (1..=2).try_for_each(|node| cluster.sh(node, "! grep ds: /proc/drbd").map(drop))?;
     cluster.sh(3, "clusterctl volume accept data node2")?;
-    is_whole(cluster)
+    succeeds(cluster, 3, SPARED)
 }
 
 /// Runs a command in a repair, with the volume's device in `$device`. Holon must give the warning.
 fn on_device(cluster: &Cluster, node: usize, line: &str, warning: &str) -> Result<()> {
-    let open = "device=$(clusterctl volume mount data --device)";
-    let said = cluster.sh(node, &format!("exec 2>&1; {open} && {line} && {UNMOUNT}"))?;
+    let said = cluster.sh(node, &format!("exec 2>&1; {OPEN} && {line} && {UNMOUNT}"))?;
     ensure!(said.contains(warning), "`{line}` has not caused {warning:?}: {said}");
     Ok(())
 }
