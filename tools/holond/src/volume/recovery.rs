@@ -162,6 +162,12 @@ pub(super) fn accept(cluster: &Arc<Cluster>, name: &str, may_be_older: bool) -> 
             }
         }
         resource.demote()?;
+        if volume.is_in_repair {
+            // `Accept` has ended it, but an image may be half written. No service can take the
+            // volume during this turn.
+            let epoch = catalog::latest(cluster, name)?.volume.epoch;
+            named.propose(cluster, Action::Open { epoch, node, is_repair: true })?;
+        }
         Ok(is_older)
     })
 }

@@ -113,7 +113,10 @@ fn restored_owner(cluster: &Cluster) -> Result<()> {
     )?;
     (1..=2).try_for_each(|node| cluster.sh(node, "! grep ds: /proc/drbd").map(drop))?;
     cluster.sh(3, "clusterctl volume accept data node2")?;
-    succeeds(cluster, 3, SPARED)
+    succeeds(cluster, 3, SPARED)?;
+    let row = cluster.json(3, "volume list")?["items"][0].take();
+    ensure!(row["state"] == "repair", "the choice has ended the repair: {row}");
+    Ok(())
 }
 
 /// Runs a command in a repair, with the volume's device in `$device`. Holon must give the warning.
