@@ -2,7 +2,8 @@
 //!
 //! The names of disks can change at a reboot, and another disk must be neither used nor refilled.
 //! Each copy therefore has the volume's ID in DRBD's metadata. Release 0.3.0 has not written that,
-//! so its copies are known by their file system or their stamp until they are next started.
+//! so its copies are known by their file system or their stamp until they are next started. A file
+//! keeps its name, and needs neither.
 
 use super::backing::{Backing, Metadata};
 use super::catalog::Named;
@@ -25,7 +26,10 @@ impl Content {
         let found = device::file_system_in(&file, &backing.path).ok();
         let file_system = found.map(|it| Some(it) == volume.file_system);
         let metadata = backing.metadata()?;
-        let is_known = || file_system == Some(true) || stamp::is_in(&file, volume, node);
+        let is_file = volume.storage.sides(node).is_some_and(|(own, _)| own.path.is_none());
+        let is_damaged_file = is_file && metadata.is_some() && file_system.is_none();
+        let is_known =
+            || file_system == Some(true) || is_damaged_file || stamp::is_in(&file, volume, node);
         let named_id = metadata.and_then(|it| it.volume);
         let belongs = named_id.map(|id| id == volume.id).or_else(|| is_known().then_some(true));
         Ok(Self { file_system, belongs, metadata })
@@ -66,7 +70,7 @@ pub(super) mod tests {
     use super::*;
     use crate::volume::backing;
     use crate::volume::drbd::tests::mirror;
-    use holon_cluster_state::volumes::{FileSystem, Stamp};
+    use holon_cluster_state::volumes::{FileSystem, Stamp, Storage};
     use std::os::unix::fs::FileExt;
     use tempfile::NamedTempFile;
 
@@ -114,7 +118,13 @@ pub(super) mod tests {
         let mut named = mirror(1, stale);
         named.volume.file_system = Some(FileSystem { kind: "xfs".into(), uuid: "07".repeat(16) });
         named.volume.stamps = [(0, stamp), (1, stamp)].into();
+        set_path(&mut named, Some("/dev/vdb".into()));
         named
+    }
+
+    pub(in crate::volume) fn set_path(named: &mut Named, path: Option<String>) {
+        let Storage::Mirror(mirror) = &mut named.volume.storage else { unreachable!() };
+        mirror.replicas[0].path = path;
     }
 
     /// For a current copy, a stale one and one in repair, whether the image is attached.
@@ -134,6 +144,16 @@ pub(super) mod tests {
         assert!(image.content(&volume(None, STAMP)).is_used_copy());
         image.set_generation(4);
         assert!(!image.content(&volume(None, STAMP)).is_used_copy());
+    }
+
+    #[test]
+    fn a_file_of_the_previous_release_is_known_without_its_superblock_and_stamp() {
+        let (image, mut named) = (Image::new(), volume(None, STAMP));
+        set_path(&mut named, None);
+        image.write(0, &[0; 3 * 4096]);
+        assert!(image.content(&named).check(&named, 0, "").is_ok());
+        image.format(8);
+        assert!(!image.content(&named).is_copy(), "another volume's file");
     }
 
     #[test]

@@ -148,9 +148,8 @@ pub(super) fn verify(cluster: &Cluster, named: &Named, resource: &Resource<'_>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::volume::content::tests::{volume, Image, STAMP, WAIVED};
+    use crate::volume::content::tests::{set_path, volume, Image, STAMP, WAIVED};
     use crate::volume::drbd::tests::status_of;
-    use holon_cluster_state::volumes::Storage;
 
     /// Calls `act` for the image as the copy on node 0. Node 1 has this version, and is down.
     fn with_copy<T>(
@@ -161,8 +160,7 @@ mod tests {
     ) -> T {
         let cluster = crate::daemon::tests::daemon().cluster.clone();
         cluster.state().versions.insert(1, version.to_string());
-        let Storage::Mirror(mirror) = &mut named.volume.storage else { unreachable!() };
-        mirror.replicas[0].path = Some(image.path());
+        set_path(&mut named, Some(image.path()));
         let resource = Resource::of(&cluster.node.config, &named).expect("a copy");
         act(&cluster, &named, &resource)
     }
