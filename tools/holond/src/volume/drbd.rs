@@ -199,7 +199,7 @@ impl<'a> Resource<'a> {
     /// Ends the suspended writes, because another node has taken the volume.
     pub(super) fn abandon(&self, patience: Duration) -> Result<()> {
         self.disconnect()?;
-        detach_and_resume(|words| self.setup(words), || self.status(), patience)
+        detach_and_resume(|words| self.setup(words), || self.status(), || Ok(()), patience)
     }
 
     pub(super) fn demote(&self) -> Result<()> {
@@ -346,16 +346,18 @@ resource {label} {{
 /// A forced detach only marks the disk as failed, and DRBD's worker lets go of it later. Resuming
 /// before that starts a new generation of data in the disk's metadata, which the new owner then
 /// rejects as a split brain. Requests that wait for the activity log keep the disk open until they
-/// are resumed, so the wait needs a limit.
+/// are resumed, so the wait needs a limit. `disconnect` is called after it.
 fn detach_and_resume(
     setup: impl Fn(&[&str]) -> Result<()>,
     status: impl Fn() -> Option<Status>,
+    disconnect: impl FnOnce() -> Result<()>,
     patience: Duration,
 ) -> Result<()> {
     setup(&["detach", "--force"])?;
     if !device::wait(patience, || status().is_none_or(|it| it.is_detached)) {
         log::warn!("DRBD still uses a detached disk; if it stays behind, see `volume replace`");
     }
+    disconnect()?;
     setup(&["resume-io"])
 }
 
@@ -387,15 +389,19 @@ pub(super) fn stop(file: &Path) -> Result<()> {
 }
 
 /// Makes the resource with this file fail its I/O, which would otherwise wait for the daemon.
+///
+/// The disk goes before the connection. Otherwise DRBD would report success for the writes in
+/// flight that only this copy has, and the other copy may become the source of both.
 pub(super) fn cut_off(file: &Path) -> Result<()> {
     let link = link_of(file).with_context(|| format!("{} has no link", file.display()))?;
     let (number, minor) = (link.own.port(), link.own.port().to_string());
     let status = || Status::parse(&fs::read_to_string(PROC).ok()?, number);
-    if status().is_some_and(|it| !it.is_standalone) {
-        link.disconnect()?;
-    }
+    let disconnect = || match status().is_some_and(|it| !it.is_standalone) {
+        true => link.disconnect(),
+        false => Ok(()),
+    };
     let setup = |words: &[&str]| run("drbdsetup", &[words, &[minor.as_str()]].concat()).map(drop);
-    detach_and_resume(setup, status, DETACH_TIME)
+    detach_and_resume(setup, status, disconnect, DETACH_TIME)
 }
 
 #[cfg(test)]
@@ -477,7 +483,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_abandoned_copy_resumes_only_without_its_disk_or_after_the_limit() {
+    fn a_copy_disconnects_and_resumes_only_without_its_disk_or_after_the_limit() {
         for (patience, expected) in
             [(Duration::from_secs(60), "Diskless"), (Duration::ZERO, "Failed")]
         {
@@ -494,8 +500,13 @@ pub(super) mod tests {
                     format!("0: cs:StandAlone ro:Primary/Unknown ds:{disk}/DUnknown s- oos:0");
                 Some(Status::parse(&line, 0).expect("valid"))
             };
-            detach_and_resume(setup, status, patience).expect("no command fails");
-            assert_eq!(resumed.get(), Some(expected));
+            let disconnected = Cell::new(None);
+            let disconnect = || {
+                disconnected.set(resumed.get().is_none().then(disk));
+                Ok(())
+            };
+            detach_and_resume(setup, status, disconnect, patience).expect("no command fails");
+            assert_eq!([disconnected.get(), resumed.get()], [Some(expected); 2]);
         }
     }
 
