@@ -89,6 +89,10 @@ fn clear_node(end: Instant) {
     lose(device.as_ref(), &guests, say);
     end_jobs(&ours, say);
     volume::unmount_repairs(say);
+    if UnixStream::connect(SOCKET_PATH).is_err() {
+        // The daemon has stopped before the shutdown, so `teardown::ended` will not do this.
+        volume::shut_down();
+    }
     // Once the network is down, an access to a remote page could never complete.
     device.inspect(|device| recall_memory(device, end, say));
     returns::save_temporary_files(extend_timeout);

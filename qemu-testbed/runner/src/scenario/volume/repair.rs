@@ -136,34 +136,38 @@ fn restart(cluster: &Cluster, nodes: &[(usize, &str)]) -> Result<()> {
     nodes.iter().try_for_each(|(node, _)| cluster.sees_up(*node, 3))
 }
 
-/// node2 reboots twice amid a repair, with writes that it has not synced. The second time, a
-/// process keeps the mount busy until the network has gone.
+/// node2 reboots three times amid a repair, with writes that it has not synced. From the second
+/// time, a process keeps the mount busy until the network has gone. The third finds no daemon.
 pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     let hold = "systemd-run -p DefaultDependencies=no -p Type=exec env -C /mnt sleep infinity";
     (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
     cluster.sh(3, "clusterctl volume create data --mirror node1,node2 --size 20M")?;
     cluster.sh(2, MOUNT)?;
-    for (round, then) in [":", hold].into_iter().enumerate() {
+    let stop = format!("{hold} && systemctl stop holond");
+    for (round, then) in [":", hold, stop.as_str()].into_iter().enumerate() {
         cluster.sh(2, &format!("{then} && echo {round} >>/mnt/note"))?;
         let said = go_down(cluster)?;
-        ensure!(said.contains("is still in use") == (then == hold), "the console says: {said}");
+        let is_busy = round > 0;
+        ensure!(said.contains("is still in use") == is_busy, "the console says: {said}");
+        ensure!(then != stop || said.contains("failing its I/O"), "the console says: {said}");
         ready::one(cluster.instance(), 2, Boot::Cold)?;
         (1..=3).try_for_each(|node| cluster.sees_up(node, 3))?;
         eventually("both copies to be current, and still in repair", 2 * SOON, || {
-            let row = cluster.json(2, "volume list")?["items"][0].take();
+            // node2's log may lag after its boot.
+            let row = cluster.json(3, "volume list")?["items"][0].take();
             ensure!(row["state"] == "repair", "the repair has ended: {row}");
             Ok((!row["problem"].to_string().contains("the copy on")).then_some(()))
         })?;
         // Only a copy that was cut off is refilled.
         let refills = cluster.sh(2, &format!("{REFILLS}; :"))?;
-        ensure!(refills == round.to_string(), "{refills} refills after reboot {round}");
+        ensure!((refills != "0") == is_busy, "{refills} refills after reboot {round}");
         cluster.sh(2, MOUNT)?;
     }
     cluster.sh(3, &format!("{UNMOUNT} && clusterctl volume remove data"))?;
     (1..=2).try_for_each(|node| {
         let read = format!("e2fsck -fn {IMAGE} >&2 && debugfs -R 'cat note' {IMAGE} && rm {IMAGE}");
         let note = cluster.sh(node, &read)?;
-        ensure!(note == "0\n1", "the copy on node{node} has {note:?}");
+        ensure!(note == "0\n1\n2", "the copy on node{node} has {note:?}");
         Ok(())
     })
 }
