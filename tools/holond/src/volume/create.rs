@@ -78,6 +78,10 @@ pub(super) fn inspect_replica(
     cluster: &Cluster,
     request: &InspectReplica,
 ) -> Result<Option<(String, u64)>> {
+    // The keeper restarts a copy with a split brain, and claims its device before it has a status.
+    let turn = catalog::find(cluster, &request.name).ok().map(|it| it.turn());
+    let time = cluster.node.time(ACTION_TIME);
+    let _turn = turn.as_ref().map(|it| it.try_lock_for(time).context("it is busy")).transpose()?;
     let check = |path: &String| {
         if !is_own_copy(cluster, &request.name, path) {
             return inspect(path, request.overwrite);
