@@ -172,6 +172,7 @@ const ORDER: &[&[Scenario]] = &[
         long("volume-io-error", volume::disk_error),
         long("volume-care", volume::care),
         long("volume-repair", volume::repair::run),
+        long("volume-lost", volume::repair::lost),
         long("service-handover", failover::handover).packaged(),
         long("service-postgresql", failover::postgresql).packaged(),
         quick("join-grow", join::grow),

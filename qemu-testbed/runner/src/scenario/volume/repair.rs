@@ -2,7 +2,7 @@
 
 use anyhow::{ensure, Result};
 
-use super::{finish, has_lines, is_whole, refused, start, succeeds, synced, DOWN, IMAGE};
+use super::{finish, has_lines, is_whole, refused, start, succeeds, synced, writes, DOWN, IMAGE};
 use crate::instance::control::Boot;
 use crate::instance::ready;
 use crate::scenario::reboot::go_down;
@@ -20,8 +20,8 @@ const SPARED: &str = "clusterctl volume list | grep 'the copy on node1 is not re
 const UNMOUNT: &str = "clusterctl volume unmount data";
 const REFILLS: &str = "journalctl -b -u holond | grep -c 'cannot be verified; refilling'";
 
-/// One mirror has a split brain, a standby that is restored during a repair, a destroyed superblock
-/// and a foreign file system. In the end it goes back to its backup.
+/// One mirror has a split brain, a standby that is restored during a repair, a damaged inode, a
+/// destroyed superblock and a foreign file system. In the end it goes back to its backup.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
     let device = cluster.sh(2, &format!("truncate -s 20M {DISK} && losetup -f --show {DISK}"))?;
@@ -39,6 +39,9 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
         .sh(1, "clusterctl job exec writer -- sh -c 'cd /vol/data && echo 1 >new && sync new .'")?;
     cluster.sh(1, "clusterctl service stop writer")?;
     restored_standby(cluster, &device)?;
+    let damage = "debugfs -w -R 'sif ledger links_count 7' $device";
+    let check = "{ e2fsck -fy $device; [ $? = 1 ]; }";
+    on_device(cluster, 1, &format!("{damage} && {check}"), "ref count is 7")?;
     has_lines(cluster, 2, DISK, &synced(cluster, 1, job)?)?;
     destroyed_superblock(cluster)?;
     restored_over_damage(cluster, &device)?;
@@ -119,7 +122,7 @@ fn restored_owner(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Runs a command in a repair, with the volume's device in `$device`. Holon must give the warning.
+/// Runs a command in a repair, with the volume's device in `$device`, and expects a warning.
 fn on_device(cluster: &Cluster, node: usize, line: &str, warning: &str) -> Result<()> {
     let said = cluster.sh(node, &format!("exec 2>&1; {OPEN} && {line} && {UNMOUNT}"))?;
     ensure!(said.contains(warning), "`{line}` has not caused {warning:?}: {said}");
@@ -134,6 +137,38 @@ fn restart(cluster: &Cluster, nodes: &[(usize, &str)]) -> Result<()> {
     }
     nodes.iter().try_for_each(|(node, _)| cluster.sh(*node, "systemctl start holond").map(drop))?;
     nodes.iter().try_for_each(|(node, _)| cluster.sees_up(*node, 3))
+}
+
+/// The node with the only current copy is lost. The service continues on the older copy, and the
+/// node gets a new one when it has returned with an empty disk.
+pub(crate) fn lost(cluster: &mut Cluster) -> Result<()> {
+    const ACCEPT: &str = "clusterctl volume accept data node2";
+    (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
+    cluster.sh(3, "clusterctl volume create data --mirror node1,node2 --size 20M")?;
+    let job = start(cluster)?;
+    is_whole(cluster)?;
+    let shared = synced(cluster, 1, job)?;
+    cluster.sh(2, &format!("systemctl stop holond && {DOWN}"))?;
+    succeeds(cluster, 3, "clusterctl volume list -o json | grep '\"stale\": *\"node2'")?;
+    cluster.kill(1)?;
+    cluster.sh(2, "systemctl start holond")?;
+
+    // Until a quorum has confirmed the loss, the refusal has another reason.
+    succeeds(cluster, 2, &format!("{ACCEPT} 2>&1 | grep 'add --older'"))?;
+    ensure!(synced(cluster, 2, job)?.is_empty(), "the service has run on the stale copy");
+    cluster.sh(2, &format!("{ACCEPT} --older"))?;
+    writes(cluster, 2, job)?;
+
+    cluster.start(1)?;
+    packages::unpack_on(cluster, 1, "drbd-utils")?;
+    cluster.sh(2, "clusterctl volume replace data node1 node1")?;
+    is_whole(cluster)?;
+    let lines = format!("{shared}\n{}", synced(cluster, 2, job)?);
+    finish(cluster, job)?;
+    (1..=2).try_for_each(|node| {
+        has_lines(cluster, node, IMAGE, &lines)?;
+        cluster.sh(node, &format!("rm {IMAGE}")).map(drop)
+    })
 }
 
 /// node2 reboots three times amid a repair, with writes that it has not synced. From the second
