@@ -49,9 +49,9 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
 
     let restore = format!("dd if={BACKUP} of=$device bs=1M conv=fsync");
     on_device(cluster, 2, &restore, "has another file system")?;
+    is_whole(cluster)?;
     cluster.sh(1, "clusterctl service start writer")?;
     succeeds(cluster, 1, "clusterctl job exec writer -- test -e /vol/data/ledger")?;
-    is_whole(cluster)?;
     finish(cluster, job)?;
     cluster.sh(2, &format!("losetup -d {device}"))?;
     [(1, IMAGE), (2, DISK)].into_iter().try_for_each(|(node, file)| {
@@ -131,7 +131,9 @@ fn on_device(cluster: &Cluster, node: usize, line: &str, warning: &str) -> Resul
 
 /// Stops and forgets the copies on some nodes as a reboot does, and runs a command on each.
 fn restart(cluster: &Cluster, nodes: &[(usize, &str)]) -> Result<()> {
-    let stop = format!("systemctl stop holond && {DOWN} && rm -r /run/holon/volumes");
+    // udev opens a device after a write, and DRBD cannot stop while it does.
+    let stop =
+        format!("udevadm settle; systemctl stop holond && {DOWN} && rm -r /run/holon/volumes");
     for (node, line) in nodes {
         cluster.sh(*node, &format!("{stop} && {line}"))?;
     }
