@@ -198,6 +198,19 @@ impl Baseline {
         Self { epoch: Some(epoch), ..Self::of(listing) }
     }
 
+    /// That of a departure is synced only after the downtime, so a power cut can leave a part of it.
+    /// This counts as none.
+    pub(super) fn load(place: &Place) -> Result<Option<Self>> {
+        let is_torn = |it: &serde_json::Error| it.is_eof() || it.is_syntax();
+        match load(&place.baseline()) {
+            Err(error) if error.downcast_ref().is_some_and(is_torn) => {
+                log::warn!("{error:#}; going on without it");
+                Ok(None)
+            }
+            loaded => loaded,
+        }
+    }
+
     pub(super) fn store(&self, place: &Place) -> Result<()> {
         put(place, &place.baseline(), self)
     }

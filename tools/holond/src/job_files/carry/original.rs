@@ -26,7 +26,6 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -145,7 +144,7 @@ impl Original {
     }
 
     fn find_baseline(&mut self, it: &JobFiles) -> Result<()> {
-        let stored: Option<Baseline> = baseline::load(&self.place.baseline())?;
+        let stored = Baseline::load(&self.place)?;
         let ancestor: Option<Ancestor> = baseline::load(&self.place.ancestor())?;
         let intent: Option<Intent> = baseline::load(&self.place.intent())?;
         let leftovers = [
@@ -184,7 +183,7 @@ impl Original {
             original = scan(&mut self.scanner, &self.tree, SHARED)?;
         }
         if self.place.has_booted_since_use() {
-            let boot = procfs::boot_time_secs()?.cast_signed();
+            let boot = crate::host::time::booted()?.0;
             original.retain(|_, it| it.is_directory() || it.attributes.modified.0 <= boot);
         }
         self.baseline = Baseline { is_assumed: true, ..Baseline::of(&original) };
@@ -408,7 +407,7 @@ mod tests {
     fn an_encrypted_entry_in_an_unencrypted_original_is_never_replaced() {
         holon_simkit::needs_root!();
         holon_simkit::encryption::with_encryption(|top| {
-            let tree = Tree::new(fs::File::open(top.join("mixed")).expect("there"), top, None);
+            let tree = Tree::new(std::fs::File::open(top.join("mixed")).expect("there"), top, None);
             let listing = scan(&mut Scanner::default(), &tree, SHARED).expect("scanned");
             let stubs = listing.iter().map(|(path, item)| (path.as_path(), item.is_stub()));
             let expected = [("", false), ("file", false), ("secret", true)];

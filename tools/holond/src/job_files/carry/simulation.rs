@@ -1,7 +1,10 @@
 //! Simulates the whole path of a carried directory, with the daemons' own code on real files.
 //!
 //! `HOLON_SIM_SEEDS` sets the number of seeds, and `HOLON_SIM_FIRST` the first. A batch of one seed
-//! prints the system calls too. See `docs/internals/carried-directories.md`.
+//! prints its steps and system calls. See `docs/internals/carried-directories.md`.
+
+// The harness shows what a test has printed if it fails.
+#![allow(clippy::print_stdout)]
 
 mod calls;
 mod disks;
@@ -125,6 +128,8 @@ fn a_batch_of_seeds_keeps_the_promises() {
                     println!("{report}");
                     failures += 1;
                     break;
+                } else if count == 1 && report.forced.is_none() {
+                    let _ = write!(std::io::stderr(), "{report}");
                 }
             }
         }
@@ -153,6 +158,7 @@ fn every_planted_bug_is_found() {
             let found = (0..2000).map(|seed| try_seed(rig, seed, None)).find(exposes);
             let found = found.unwrap_or_else(|| panic!("no seed finds {bug:?} by {promise:?}"));
             println!("{bug:?}: {found}");
+            let _ = writeln!(std::io::stderr(), "TMP {bug:?} {}", found.seed);
             let again = try_seed(rig, found.seed, None);
             assert_eq!((again.calls, &again.broken), (found.calls, &found.broken), "{again}");
             plant(None);

@@ -4,7 +4,7 @@
 //! merge would find them equal to the job's, and the job's copy would be deleted.
 
 use super::ancestor::time_of;
-use super::baseline::{self, Baseline};
+use super::baseline::Baseline;
 use super::original;
 use crate::cluster::record::JobRecord;
 use crate::host::planted::{self, Bug};
@@ -34,8 +34,9 @@ pub(super) fn sync(it: &JobFiles, record: &JobRecord, index: usize) -> Result<()
         anyhow::ensure!(!is_interrupted, "holond was stopped during the last attempt");
         it.jobs.witnesses.sync(record.job, original::tree(record, index)?.top)
     };
-    match sync() {
-        Ok(receipt) => drop(discard::delete(&syncing, &receipt)),
+    let synced = sync();
+    match &synced {
+        Ok(receipt) => drop(discard::delete(&syncing, receipt)),
         Err(_) if planted::has_bug(Bug::IgnoreSyncError) => discard::remove_own(&syncing)?,
         Err(error) => {
             let (job, path) = (record.job, record.carried[index].path().display());
@@ -45,10 +46,12 @@ pub(super) fn sync(it: &JobFiles, record: &JobRecord, index: usize) -> Result<()
             place.note_unsynced()?;
         }
     }
-    if File::open(place.baseline()).and_then(|it| it.sync_all()).is_err() {
+    // The failed sync may have taken the error of the baseline's own pages.
+    if synced.is_err() || File::open(place.baseline()).and_then(|it| it.sync_all()).is_err() {
         // Without it, the state that is found later serves as the baseline.
-        let again = baseline::load::<Baseline>(&place.baseline());
-        if let Err(error) = again.and_then(|it| it.map_or(Ok(()), |it| it.store(&place))) {
+        if let Err(error) =
+            Baseline::load(&place).and_then(|it| it.map_or(Ok(()), |it| it.store(&place)))
+        {
             log::warn!("job {}: {error:#}", record.job);
         }
     }

@@ -6,7 +6,7 @@
 use super::super::fetch::{FetchDirectory, ReleaseResults, RetryWriteBack};
 use super::super::moving::{self, Departure};
 use super::super::restore::Files;
-use super::super::save::{entries, StoredDirectory, StoredFiles, FILES};
+use super::super::save::{entries, StoredDirectory, StoredFiles, ETC, FILES};
 use super::super::survey::{self, Pass};
 use super::super::tick;
 use super::calls;
@@ -355,6 +355,8 @@ impl Nodes {
             let listing = pass.map_err(|it| it.error)?.with_scan(carried, |scan| {
                 Scanner::default().scan(&tree, scan, &mut |it| save_content(&mut writer, it))
             })?;
+            // A stored checkpoint must have `/etc`, for which an empty directory will do.
+            writer.section(ETC, &entries(listing.clone().into_iter().take(1).collect()))?;
             let directory = StoredDirectory {
                 path: carried.path.clone(),
                 node: carried.node.map(|slot| it.node.config.name(slot)),

@@ -167,6 +167,8 @@ pub(super) struct Programs {
     destroyed: BTreeSet<Token>,
     last: u32,
     held: BTreeMap<Who, Held>,
+    /// The name that a program has last used.
+    recent: PathBuf,
 }
 
 /// An action by `who` in the tree at `top`.
@@ -181,8 +183,8 @@ struct Act<'a> {
 
 impl Programs {
     pub(super) fn new(account: Account, rng: Rng, are_apart: bool) -> Self {
-        let (cache, owed, destroyed, held) = Default::default();
-        Self { account, rng, are_apart, cache, owed, destroyed, last: 0, held }
+        let (cache, owed, destroyed, held, recent) = Default::default();
+        Self { account, rng, are_apart, cache, owed, destroyed, last: 0, held, recent }
     }
 
     /// An action may fail, as when the daemon has a lease on its file.
@@ -247,10 +249,15 @@ impl Act<'_> {
 
     fn mention(&mut self, name: PathBuf) -> PathBuf {
         self.deed.text += &format!(" {}", name.display());
-        self.top.join(name)
+        self.it.recent = name;
+        self.top.join(&self.it.recent)
     }
 
+    /// A file that exists. It is often the one used last, so that the job and the user meet.
     fn old(&mut self) -> io::Result<PathBuf> {
+        if self.present.contains(&self.it.recent) && self.it.rng.coin() {
+            return Ok(self.mention(self.it.recent.clone()));
+        }
         let index = self.it.rng.index(self.present.len().max(1));
         let name = self.present.get(index).ok_or(io::ErrorKind::NotFound)?;
         Ok(self.mention(name.clone()))

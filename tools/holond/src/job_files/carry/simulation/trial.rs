@@ -20,6 +20,8 @@ pub(super) const BLOWS: [Blow; 5] =
 enum Step {
     Act(Who),
     Hold(Action),
+    /// The user adds to a file, and the job then appends to one or packs it.
+    Feed,
     Sync,
     Checkpoint,
     Move,
@@ -53,9 +55,11 @@ pub(super) struct Trial<'a> {
 fn menu(rng: &mut Rng, weather: Weather) -> Vec<Step> {
     let mut all = vec![Step::Act(Who::Job); 6];
     all.extend([Step::Act(Who::User), Step::Act(Who::User), Step::Sync, Step::Move]);
+    let has_checkpoints = rng.coin();
     for (is_chosen, steps) in [
-        (rng.coin(), &[Step::Checkpoint, Step::Stop, Step::Stop][..]),
-        (rng.one_in(3), &[Step::PowerCut]),
+        (has_checkpoints, &[Step::Checkpoint, Step::Stop, Step::Stop][..]),
+        (rng.one_in(if has_checkpoints { 3 } else { 2 }), &[Step::PowerCut]),
+        (rng.coin(), &[Step::Feed, Step::Feed]),
         (rng.one_in(3), &[Step::Hold(Action::Open), Step::Hold(Action::WriteHeld)]),
         (rng.one_in(6), &[Step::Hold(Action::Map), Step::Hold(Action::WriteHeld)]),
         (rng.one_in(4), &[Step::Expire]),
@@ -122,6 +126,7 @@ impl<'a> Trial<'a> {
         world.rig.nodes.exchange();
         match self.menu.contains(&Step::Checkpoint) && !self.world.rng.one_in(4) {
             true => self.take(Step::Checkpoint),
+            false if self.world.rng.one_in(3) => self.take(Step::Move),
             false => Ok(()),
         }
     }
@@ -152,6 +157,11 @@ impl<'a> Trial<'a> {
         match step {
             Step::Act(who) => world.act(who, None),
             Step::Hold(action) => world.act(Who::User, Some(action)),
+            Step::Feed => {
+                world.act(Who::User, Some(Action::Append));
+                let action = world.rng.pick(&[Action::Append, Action::Pack]);
+                world.act(Who::Job, Some(action));
+            }
             Step::Sync => {
                 world.log("the job syncs");
                 world.programs.sync(&view);
