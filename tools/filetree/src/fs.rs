@@ -177,6 +177,10 @@ pub trait Fs: Clone {
     fn room(&self, _handle: &Self::Handle) -> Option<u64> {
         None
     }
+    /// Whether its file system needs new blocks for every overwrite.
+    fn copies_on_write(&self, _handle: &Self::Handle) -> bool {
+        false
+    }
     /// Whether an entry is a regular file that some process has open for writing.
     fn has_writer(&self, at: At<'_, Self>) -> Result<bool>;
     /// The names in a directory, without `.` and `..`. Any handle will do.

@@ -69,6 +69,7 @@ impl<F: Fs> Staging<F> {
             if let Some(Base { stat, is_saved, .. }) = &content.base {
                 room.take(&area.handle, range.end.saturating_sub(start.max(stat.len)))?;
                 let lost = range.end.min(stat.len).saturating_sub(start);
+                room.overwrite(&area.handle, lost)?;
                 let is_dense = stat.space >= stat.len;
                 room.take(store, if is_saved.is_none() && is_dense { lost } else { 0 })?;
             }
@@ -77,6 +78,8 @@ impl<F: Fs> Staging<F> {
             let (Some(base), area) = (&content.base, site.area(content.area)?) else { continue };
             let staged = area.stat(data_name(number))?.map_or(0, |it| it.space);
             room.take(&area.handle, content.len.saturating_sub(base.stat.len).min(staged))?;
+            let overwritten: u64 = base.ranges.iter().map(|it| it.1 - it.0).sum();
+            room.overwrite(&area.handle, overwritten.min(staged))?;
             if base.is_saved.is_none() {
                 room.take(store, base.lost_len().min(base.stat.space))?;
             }

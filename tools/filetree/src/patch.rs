@@ -79,7 +79,7 @@ pub(crate) fn run<F: Fs>(
         return Ok(Patched::Untouched(Problem::Conflict));
     }
     // Another program may have replaced the file, so that nobody can reach the new bytes.
-    if !files.lay(new, patch.len, &seen)?
+    if !(files.lay_end(new, patch.len, &seen)? && files.lay_ranges(new, false)?)
         || places(site, patch, covers)?.iter().any(Option::is_none)
     {
         return Ok(Patched::Mixed(Problem::Conflict));
@@ -92,10 +92,15 @@ pub(crate) fn run<F: Fs>(
 
 /// Restores the old version from the undo log, after any part of the patch or of this. Returns
 /// false, and leaves the file alone, if another program has written to it.
+///
+/// The first attempt skips what the patch has not reached, because a write to shared blocks needs
+/// the space that the patch may have run out of. A later one cannot: the old bytes that it reads
+/// may be those of a failed sync.
 pub(crate) fn take_back<F: Fs>(
     site: &mut Site<F>,
     patch: &Patch,
     old: &Arc<F::Handle>,
+    is_first: bool,
 ) -> Result<bool> {
     let Some((tree, path, _)) = places(site, patch, &[])?.into_iter().flatten().next() else {
         return Ok(false);
@@ -104,7 +109,16 @@ pub(crate) fn take_back<F: Fs>(
         return Ok(false);
     };
     let seen = site.fs.stat(&files.target)?;
-    if !files.is_ours(&seen)? || !files.lay(old, patch.old.len, &seen)? {
+    if !files.is_ours(&seen)? {
+        return Ok(false);
+    }
+    let has_old_end = is_first
+        && seen.is_like(&patch.old)
+        && patch.attributes.modified != Some(seen.modified)
+        && inode::has_same(&site.fs, [&files.target, old], patch.kept_len..seen.len)?;
+    if !(has_old_end || files.lay_end(old, patch.old.len, &seen)?)
+        || !files.lay_ranges(old, is_first)?
+    {
         return Ok(false);
     }
     // A write clears the set-ID bits, and an open may have had to add permissions.
@@ -163,9 +177,9 @@ impl<'a, F: Fs> Files<'a, F> {
         Ok(is_ours)
     }
 
-    /// Writes the version that has this length. Returns false if another program is in the way.
-    /// The end comes first, because that needs space and is where others append.
-    fn lay(&self, from: &F::Handle, len: u64, seen: &Stat) -> Result<bool> {
+    /// Writes the end of the version that has this length. Returns false if another program is in
+    /// the way. The end comes first, because that needs space and is where others append.
+    fn lay_end(&self, from: &F::Handle, len: u64, seen: &Stat) -> Result<bool> {
         let Self { fs, patch, target, .. } = self;
         if seen.len != patch.kept_len {
             if !fs.stat(target)?.is_like(seen) {
@@ -173,9 +187,12 @@ impl<'a, F: Fs> Files<'a, F> {
             }
             fs.set_len(target, patch.kept_len)?;
         }
-        if !self.extend(from, len)? {
-            return Ok(false);
-        }
+        self.extend(from, len)
+    }
+
+    /// The same for the bytes before the end.
+    fn lay_ranges(&self, from: &F::Handle, skips_equal: bool) -> Result<bool> {
+        let Self { fs, patch, target, .. } = self;
         for block in patch.ranges.iter().flat_map(|(start, end)| blocks(*start..*end)) {
             let (versions, bytes) = (self.versions(&block)?, read_block(fs, from, &block)?);
             let mut present = vec![0; bytes.len()];
@@ -184,7 +201,9 @@ impl<'a, F: Fs> Files<'a, F> {
             {
                 return Ok(false);
             }
-            inode::write_sparse(fs, target, block.start, &bytes, u64::MAX)?;
+            let last = present.iter().zip(&bytes).rposition(|(a, b)| !skips_equal || a != b);
+            let bytes = &bytes[..last.map_or(0, |it| it + 1)];
+            inode::write_sparse(fs, target, block.start, bytes, u64::MAX)?;
         }
         Ok(true)
     }

@@ -9,11 +9,13 @@ pub(crate) struct Room<F: Fs> {
     fs: F,
     /// By device, the bytes that are free and those that are spoken for.
     devices: HashMap<u64, (u64, u64)>,
+    /// By device, whether an overwrite needs new blocks.
+    copying: HashMap<u64, bool>,
 }
 
 impl<F: Fs> Room<F> {
     pub(crate) fn new(fs: &F) -> Self {
-        Self { fs: fs.clone(), devices: HashMap::new() }
+        Self { fs: fs.clone(), devices: HashMap::new(), copying: HashMap::new() }
     }
 
     fn of(&mut self, handle: &F::Handle) -> Result<&mut (u64, u64)> {
@@ -38,7 +40,16 @@ impl<F: Fs> Room<F> {
         Err(Error::new(ErrorKind::StorageFull, why))
     }
 
-    /// The same for bytes that can be done without. These get at most half of what is left.
+    /// Counts bytes that will be overwritten. If that needs new blocks, so does undoing it.
+    pub(crate) fn overwrite(&mut self, handle: &F::Handle, bytes: u64) -> Result<()> {
+        let device = self.copying.entry(self.fs.volume(handle)?.1);
+        match *device.or_insert_with(|| self.fs.copies_on_write(handle)) {
+            true => self.take(handle, bytes.saturating_mul(2)),
+            false => Ok(()),
+        }
+    }
+
+    /// Counts bytes that can be done without. These get at most half of what is left.
     pub(crate) fn spare(&mut self, handle: &F::Handle, bytes: u64) -> Result<bool> {
         let (free, taken) = self.of(handle)?;
         let fits = taken.saturating_add(bytes) <= *free / 2;

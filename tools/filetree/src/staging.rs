@@ -6,6 +6,7 @@ use crate::change::Staged;
 use crate::fs::{Access, Fs, Kind, Stat};
 use crate::inode;
 use crate::journal::{data_name, PROBE};
+use crate::room::Room;
 use crate::site::Site;
 use crate::tree::{found, refusal};
 use rustix::io::Errno;
@@ -302,7 +303,11 @@ impl<F: Fs> Staging<F> {
         let (file, content) = self.open(site, staged)?;
         let Some(base) = &content.base else { return Ok(()) };
         let Some(old) = open_seen(site, &content.path, &base.stat)? else { return Ok(()) };
-        for gap in base.gaps(0..base.kept_len) {
+        let gaps = base.gaps(0..base.kept_len);
+        let holes = base.stat.len.saturating_sub(base.stat.space);
+        let len: u64 = gaps.iter().map(|it| it.end - it.start).sum();
+        Room::new(&site.fs).take(&file, len.saturating_sub(holes))?;
+        for gap in gaps {
             inode::copy_range(&site.fs, &old, &file, gap)?;
         }
         if site.fs.stat(&old)?.is_unchanged(&base.stat) {

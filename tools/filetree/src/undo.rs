@@ -20,7 +20,8 @@ impl<F: Fs> Commit<F> {
     pub(crate) fn undo(&mut self) -> Result<()> {
         self.progress.phase = self.progress.phase.min(Phase::Describe);
         self.site.sync_all()?;
-        if !self.goes_back {
+        let is_first = !self.goes_back;
+        if is_first {
             self.spare_edited()?;
             self.site.entry.rename(PROGRESS, UNDO)?;
             self.goes_back = true;
@@ -30,7 +31,7 @@ impl<F: Fs> Commit<F> {
         if self.progress.phase > Phase::Patch {
             self.undo_moves()?;
         }
-        self.undo_patches()?;
+        self.undo_patches(is_first)?;
         self.undo_directories()?;
         self.site.unsynced.sync()?;
         // A later transaction may write the same bytes, which must not be taken back.
@@ -95,12 +96,12 @@ impl<F: Fs> Commit<F> {
         Ok(())
     }
 
-    fn undo_patches(&mut self) -> Result<()> {
+    fn undo_patches(&mut self, is_first: bool) -> Result<()> {
         let Self { site, journal, .. } = self;
         let mut restored = Vec::new();
         for patch in journal.patches.iter().rev() {
             if let Some(old) = site.open_log(&log_name(patch.data))? {
-                let result = patch::take_back(site, patch, &old);
+                let result = patch::take_back(site, patch, &old, is_first);
                 restored.extend(matches!(result, Ok(true)).then_some(patch.data));
                 settle(result.map(|_| None))?;
             }

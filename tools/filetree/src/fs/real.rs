@@ -17,6 +17,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 /// The kernel's limit for the value of an extended attribute, and for the list of their names.
 const EXTENDED_LEN_MAX: usize = 64 << 10;
 const OVERLAYFS_SUPER_MAGIC: fs::FsWord = 0x794c_7630;
+/// Btrfs, ZFS and bcachefs.
+const COPYING_MAGICS: [u32; 3] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e];
 /// For how long a device is known not to be an overlay. An unmount frees its number.
 const DEVICE_TIME: Duration = Duration::from_secs(1);
 
@@ -112,7 +114,13 @@ impl Fs for Real {
 
     fn room(&self, handle: &File) -> Option<u64> {
         let it = Capacity::of(handle).ok().filter(|it| it.total > 0)?;
-        Some(if self.uid == 0 { it.total.saturating_sub(it.used) } else { it.available })
+        // Btrfs has no reserve for root, and counts as free what only metadata can use.
+        let has_reserve = self.uid == 0 && !self.copies_on_write(handle);
+        Some(if has_reserve { it.total.saturating_sub(it.used) } else { it.available })
+    }
+
+    fn copies_on_write(&self, handle: &File) -> bool {
+        fs::fstatfs(handle).is_ok_and(|it| COPYING_MAGICS.contains(&(it.f_type as u32)))
     }
 
     fn has_writer(&self, at: At<'_, Self>) -> Result<bool> {

@@ -1,10 +1,11 @@
 //! Files that other programs have open, and disks with little room.
 
 use crate::rig::{as_user, mount, names, with_mounts, Rig};
-use holon_filetree::{Change, Error, New, Options, Problem, Transaction};
+use holon_filetree::{Capacity, Change, Error, New, Options, Problem, Transaction};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 
 const MIB: usize = 1 << 20;
 
@@ -114,6 +115,72 @@ fn a_commit_that_fills_the_disk_goes_back() {
         assert!(is_full(&result) && format!("{result:?}").contains("sparse"), "{result:?}");
         assert!(all() == before && rig.stat("sparse").space < 1 << 20);
         assert_eq!((names(&rig.top).len(), names(&rig.kept).len()), (3, 0));
+    });
+}
+
+/// Overwrites a file that may share its blocks with a copy, with room for staging it but not for
+/// another version. That must succeed or change nothing, and leave nothing behind.
+fn overwrite_on_a_nearly_full(kind: &str, fits: bool) {
+    with_mounts(|outer| {
+        let base = outer.top.parent().expect("a parent");
+        let sh = |script: &str| {
+            let output = Command::new("sh").args(["-ec", script]).current_dir(base).output();
+            output.expect("a shell").status.success()
+        };
+        if !sh(&format!("truncate -s 300M image; mkfs.{kind} -q image; mount -o loop image top")) {
+            let why = format!("it needs root, mkfs.{kind} and a loop device");
+            return holon_simkit::privileges::skip(&why);
+        }
+        let (rig, [old, new]) = (Rig::new(base), [b'o', b'n'].map(|it| vec![it; 16 * MIB]));
+        rig.write("data", &old);
+        assert!(sh("cp --reflink=auto top/data top/copy; sync -f top"));
+        let filler = Capacity::at(&rig.top).expect("known").available - (24 << 20);
+        assert!(sh(&format!("fallocate -l {filler} top/filler; sync -f top")));
+        let overwrite = || {
+            let mut transaction = rig.begin(Options::all_or_nothing());
+            let change = edit(&rig, &mut transaction, "data", 0, &new);
+            transaction.commit(vec![change])
+        };
+        let (before, mut result) = (names(&rig.top), overwrite());
+        assert_eq!(names(&rig.top), before, "{result:?}");
+        if !fits {
+            assert!(is_full(&result) && names(&rig.kept).is_empty(), "{result:?}");
+            assert!(rig.read("data").as_bytes() == old);
+            assert!(sh("truncate -s 0 top/filler; sync -f top"));
+            result = overwrite();
+        }
+        assert!(result.expect("committed").is_complete() && rig.read("data").as_bytes() == new);
+    });
+}
+
+#[test]
+fn an_overwrite_needs_no_further_room_on_ext4() {
+    overwrite_on_a_nearly_full("ext4", true);
+}
+
+#[test]
+fn an_overwrite_that_fills_xfs_changes_nothing() {
+    overwrite_on_a_nearly_full("xfs", false);
+}
+
+#[test]
+fn an_overwrite_that_would_fill_btrfs_changes_nothing() {
+    overwrite_on_a_nearly_full("btrfs", false);
+}
+
+#[test]
+fn a_renamed_edit_that_does_not_fit_is_refused_before_it_fills_the_disk() {
+    on_disks("12m", None, |rig| {
+        rig.write("data", vec![1; 8 * MIB]);
+        let mut transaction = rig.begin(Options::all_or_nothing());
+        let new = edit(rig, &mut transaction, "data", 0, b"n").new;
+        let changes = vec![rig.change("moved", new), rig.change("data", New::Removed)];
+        let result = transaction.commit(changes);
+        // The kernel's error would have a number.
+        let is_foreseen =
+            matches!(&result, Err(Error::Io { cause, .. }) if cause.raw_os_error().is_none());
+        assert!(is_full(&result) && is_foreseen, "{result:?}");
+        assert_eq!(names(&rig.top), ["data"]);
     });
 }
 
