@@ -187,7 +187,12 @@ impl<F: Fs> Commit<F> {
         // A file whose new name could not be made keeps its old one.
         let mut unplaced = HashSet::new();
         for round in journal.moves.chunk_by(|a, b| a.round == b.round) {
-            for step in round {
+            // The search for writers may be older than the renames. If so, a repetition examines
+            // what they have displaced.
+            let fs = site.fs.clone();
+            let again = std::iter::once_with(|| if fs.forget_writers() { round } else { &[] });
+            let again = again.flatten().filter(|it| it.old.is_some_and(|it| !it.is_directory()));
+            for step in round.iter().chain(again) {
                 let is_needed =
                     |old: Stat| step.new.is_none() && unplaced.contains(&(step.area, old.identity));
                 if !progress.problems.contains_key(&step.path) {

@@ -183,6 +183,11 @@ pub trait Fs: Clone {
     }
     /// Whether an entry is a regular file that some process has open for writing.
     fn has_writer(&self, at: At<'_, Self>) -> Result<bool>;
+    /// Makes [`Fs::has_writer`] look anew. Returns whether it may have answered from an earlier
+    /// look since the last call of this.
+    fn forget_writers(&self) -> bool {
+        false
+    }
     /// The names in a directory, without `.` and `..`. Any handle will do.
     fn list(&self, directory: &Self::Handle) -> Result<Vec<OsString>>;
     /// The target of a symbolic link.

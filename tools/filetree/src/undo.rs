@@ -58,6 +58,7 @@ impl<F: Fs> Commit<F> {
 
     fn undo_moves(&mut self) -> Result<()> {
         let Self { site, journal, progress, .. } = self;
+        site.fs.forget_writers();
         let linked: HashMap<_, _> = journal.linked.iter().map(|it| (it.0, &it.1)).collect();
         let displacing = journal.moves.iter().filter(|it| it.old.is_some());
         let displacing: HashMap<_, _> = displacing.map(|it| (&it.path, it)).collect();

@@ -135,6 +135,10 @@ impl Fs for Real {
         Ok(known.unwrap_or_else(|| writers::by_search((meta.dev(), meta.ino()))))
     }
 
+    fn forget_writers(&self) -> bool {
+        writers::forget_search()
+    }
+
     fn list(&self, directory: &File) -> Result<Vec<OsString>> {
         let mut names = Vec::new();
         for entry in fs::Dir::new(self.open((directory, ".".as_ref()), Access::Read)?)? {

@@ -21,6 +21,10 @@ type Inode = (u64, u64);
 /// The links in `/proc` of the descriptors that are open for writing.
 type Descriptors = HashMap<Inode, Vec<PathBuf>>;
 
+thread_local! {
+    static LAST: RefCell<Option<(Descriptors, Instant)>> = const { RefCell::new(None) };
+}
+
 #[allow(unsafe_code)]
 fn control(file: &File, command: libc::c_int, argument: libc::c_int) -> Result<()> {
     // SAFETY: The commands that this module uses take an integer, and access no memory.
@@ -48,14 +52,16 @@ pub(super) fn by_lease(file: &File) -> Option<bool> {
 
 /// Searches the descriptors of the processes that the user may inspect.
 pub(super) fn by_search(inode: Inode) -> bool {
-    thread_local! {
-        static LAST: RefCell<Option<(Descriptors, Instant)>> = const { RefCell::new(None) };
-    }
     LAST.with_borrow_mut(|last| {
         last.take_if(|it| it.1.elapsed() > SEARCH_TIME);
         let (all, _) = last.get_or_insert_with(|| (search(), Instant::now()));
         all.get(&inode).into_iter().flatten().any(|link| written_by(link) == Some(inode))
     })
+}
+
+/// Returns whether this thread has searched since the last call.
+pub(super) fn forget_search() -> bool {
+    LAST.take().is_some()
 }
 
 fn search() -> Descriptors {

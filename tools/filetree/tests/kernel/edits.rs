@@ -1,6 +1,6 @@
 //! Files that other programs have open, and disks with little room.
 
-use crate::rig::{as_user, mount, names, with_mounts, Rig};
+use crate::rig::{as_user, chmod, mount, names, with_mounts, Rig};
 use holon_filetree::{Capacity, Change, Error, New, Options, Problem, Transaction};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
@@ -77,6 +77,30 @@ fn a_file_with_a_writer_may_be_renamed_but_not_displaced() {
             assert_eq!(rig.find("locked").is_some(), options.is_all_or_nothing);
         });
     }
+}
+
+#[test]
+fn a_new_writer_is_found_where_there_are_no_leases() {
+    holon_simkit::needs_root!();
+    // Only the owner of a file gets a lease.
+    let (foreign, all) = (tempfile::tempdir().expect("a directory"), ["first", "gone", "out"]);
+    chmod(foreign.path(), 0o777);
+    for path in all.map(|it| foreign.path().join(it)) {
+        fs::write(&path, "old").expect("written");
+        chmod(&path, 0o666);
+    }
+    as_user(|rig| {
+        let take = |it| fs::rename(foreign.path().join(it), rig.top.join(it));
+        all.into_iter().try_for_each(take).expect("renamed");
+        let mut transaction = rig.begin(Options::per_entry());
+        let changes = vec![rig.change("gone", New::Removed), rig.file(&mut transaction, "out", "")];
+        // This searches for writers before there are any.
+        rig.replace("first", "newer");
+        let _writers = ["gone", "out"].map(|it| open(rig, it));
+        let outcome = transaction.commit(changes).expect("committed");
+        assert_eq!(outcome.problems, ["gone", "out"].map(|it| (it.into(), Problem::InUse)));
+        assert_eq!(["gone", "out"].map(|it| rig.read(it)), ["old"; 2]);
+    });
 }
 
 #[test]
