@@ -46,6 +46,11 @@ impl Receipt {
     pub fn expired(age: Duration, promised: Duration) -> Option<Self> {
         (age >= promised).then_some(Self(()))
     }
+
+    /// For what Holon has made for itself, and for further copies of what it has synced.
+    pub(crate) fn own() -> Self {
+        Self(())
+    }
 }
 
 /// A descriptor that learns of every write error on its file system from its opening on.
@@ -106,7 +111,18 @@ pub fn remove_own(path: impl AsRef<Path>) -> Result<()> {
 
 /// The same for a tree, such as a cache. One in which a job has written is not Holon's own.
 pub fn remove_own_tree(path: impl AsRef<Path>) -> Result<()> {
-    delete(path.as_ref(), &Receipt(()))
+    delete(path.as_ref(), &Receipt::own())
+}
+
+impl<F: Fs> Tree<F> {
+    /// Removes a record or a draft with all below it, if it exists.
+    pub(crate) fn remove_own(&self, path: impl AsRef<Path>) -> Result<()> {
+        if self.stat(&path)?.is_none() {
+            return Ok(());
+        }
+        let (parent, name) = self.locate(path.as_ref())?;
+        delete_in(&parent, name, &Receipt::own())
+    }
 }
 
 /// A directory that is being emptied.

@@ -1,6 +1,7 @@
 //! The directory of one transaction in a store, and the records in it.
 
 use crate::codec::{decode, record, Codec};
+use crate::discard::{delete_in, Receipt};
 use crate::fs::{Access, Fs, Identity, Kind, Rename, Stat, Time};
 use crate::tree::{found, is_any, Tree};
 use rustix::io::Errno;
@@ -90,7 +91,7 @@ impl<F: Fs> Entry<F> {
             if let Some(this) = Self::lock(store, &id)? {
                 return match this.write(INFO, info).and_then(|()| store.sync()) {
                     Ok(()) => Ok(this),
-                    Err(error) => this.remove().and(Err(error)),
+                    Err(error) => this.delete(&Receipt::own()).and(Err(error)),
                 };
             }
         }
@@ -140,7 +141,7 @@ impl<F: Fs> Entry<F> {
         if bytes.len() as u64 > RECORD_LEN_MAX {
             return Err(Errno::FBIG.into());
         }
-        directory.remove(TEMPORARY)?;
+        directory.remove_own(TEMPORARY)?;
         let file = directory.open(TEMPORARY, Access::Create)?;
         fs.write(&file, 0, &bytes)?;
         fs.sync(&file)?;
@@ -150,16 +151,16 @@ impl<F: Fs> Entry<F> {
     /// Ends the transaction, whose areas are durably gone. Returns whether anything is kept.
     pub(crate) fn close(&self) -> Result<bool> {
         let size = size_of(&versions(&self.directory, FILES)?);
-        self.directory.remove(AREAS)?;
+        self.directory.remove_own(AREAS)?;
         self.directory.sync()?;
         if size.0 == 0 {
-            return self.remove().map(|()| false);
+            return self.delete(&Receipt::own()).map(|()| false);
         }
         let has_parts = self.directory.stat(PARTS)?.is_some();
         for name in self.directory.fs.list(&self.directory.handle)? {
             let is_kept = name == OLD && has_parts;
             if !is_kept && ![LOCK, INFO, FILES, PARTS].iter().any(|it| name == *it) {
-                self.directory.remove(name)?;
+                self.directory.remove_own(name)?;
             }
         }
         // Without this record, a listing has to count.
@@ -167,12 +168,13 @@ impl<F: Fs> Entry<F> {
         Ok(true)
     }
 
-    pub(crate) fn remove(&self) -> Result<()> {
+    /// Deletes it with the versions that it keeps.
+    pub(crate) fn delete(&self, receipt: &Receipt) -> Result<()> {
         let fs = &self.directory.fs;
         for name in fs.list(&self.directory.handle)?.iter().filter(|it| *it != LOCK) {
-            self.directory.remove(name)?;
+            delete_in(&self.directory, name, receipt)?;
         }
-        self.directory.remove(LOCK)?;
+        self.directory.remove_own(LOCK)?;
         // This fails if another process has just made a new lock, which then removes the entry. On
         // NFS it fails because the lock is still open, and the next recovery removes the entry.
         let _ = fs.remove_directory(self.store.entry(&self.id));

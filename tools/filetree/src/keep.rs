@@ -163,7 +163,7 @@ impl<F: Fs> Commit<F> {
         let logs = self.site.logs()?.ok_or(Errno::NOENT)?;
         let kept: HashSet<_> = parts.iter().map(|it| OsStr::new(&it.name)).collect();
         for name in logs.fs.list(&logs.handle)?.iter().filter(|it| !kept.contains(it.as_os_str())) {
-            logs.remove(name)?;
+            logs.remove_own(name)?;
         }
         self.site.entry.write(PARTS, &parts)
     }
@@ -252,9 +252,9 @@ fn move_out<F: Fs>(versions: &[Version<F>], root: &Tree<F>) -> io::Result<()> {
     }
     // A copy gets its name only after its sync has succeeded. What an earlier attempt has left here
     // is not trusted, and a failed attempt must not leave the disk full.
-    root.remove(STAGING_PREFIX)?;
+    root.remove_own(STAGING_PREFIX)?;
     let copied = copy_out(&foreign, root, &mut unsynced);
-    copied.and(root.remove(STAGING_PREFIX))
+    copied.and(root.remove_own(STAGING_PREFIX))
 }
 
 fn copy_out<F: Fs>(

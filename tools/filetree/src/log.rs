@@ -39,7 +39,7 @@ impl<F: Fs> Site<F> {
     pub(crate) fn remove_own_log(&mut self, data: usize) -> Result<()> {
         let Some(logs) = self.logs()? else { return Ok(()) };
         self.unsynced.add_directory(&logs)?;
-        logs.remove(log_name(data))
+        logs.remove_own(log_name(data))
     }
 }
 

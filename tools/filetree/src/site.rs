@@ -246,7 +246,7 @@ impl<F: Fs> Site<F> {
             }
             unsynced.sync()?;
         }
-        self.entry.directory.remove(RELOCK)?;
+        self.entry.directory.remove_own(RELOCK)?;
         self.entry.directory.sync()
     }
 
@@ -285,6 +285,6 @@ fn remove_area<F: Fs>(parent: &Tree<F>, name: &str, area: &Tree<F>) -> Result<()
     if !entries.iter().all(|it| is_name_in_area(it.as_encoded_bytes())) {
         return Ok(());
     }
-    entries.iter().try_for_each(|it| area.remove(it))?;
+    entries.iter().try_for_each(|it| area.remove_own(it))?;
     found(fs.remove_directory(parent.entry(name))).map(drop)
 }

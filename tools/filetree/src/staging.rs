@@ -168,7 +168,7 @@ impl<F: Fs> Staging<F> {
         let area = site.area(index)?;
         let has_links = match site.fs.link(area.entry(&data_name(staged.0)), area.entry(PROBE)) {
             Err(error) if refusal(&error).is_some() => false,
-            linked => linked.and_then(|()| area.remove(PROBE)).map(|()| true)?,
+            linked => linked.and_then(|()| area.remove_own(PROBE)).map(|()| true)?,
         };
         self.has_links.insert(index, has_links);
         Ok(has_links)
@@ -285,7 +285,7 @@ impl<F: Fs> Staging<F> {
     pub(crate) fn discard(&mut self, site: &mut Site<F>, staged: Staged) -> Result<()> {
         let content = self.contents.get_mut(staged.0).and_then(Option::take).ok_or(Errno::BADF)?;
         self.open = None;
-        site.area(content.area)?.remove(data_name(staged.0))?;
+        site.area(content.area)?.remove_own(data_name(staged.0))?;
         content.base.map_or(Ok(()), |_| site.remove_own_log(staged.0))
     }
 

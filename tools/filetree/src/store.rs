@@ -2,6 +2,7 @@
 
 use crate::change::Outcome;
 use crate::commit::{self, Commit};
+use crate::discard::{delete_in, Order, Receipt};
 use crate::entry::{
     self, Entry, Info, Origin, Version, AREAS, FILES, INFO, PROGRESS, SIZE, UNDO, UNDONE,
 };
@@ -86,6 +87,10 @@ enum Interrupted<F: Fs> {
     Uncommitted(Box<Site<F>>),
     Committed(Box<Commit<F>>),
 }
+
+/// The user has named an entry.
+struct Free;
+impl Order for Free {}
 
 /// The job and the time in the name of an entry from release 0.2.0.
 fn parse_earlier(id: &str) -> Option<(u32, i64)> {
@@ -356,12 +361,16 @@ impl<F: Fs> Store<F> {
         Ok(all)
     }
 
-    /// Deletes an entry. Fails with [`Error::Busy`] if its transaction is running, or must still be
-    /// completed by [`Store::recover`].
+    /// Deletes an entry on its user's order. Fails with [`Error::Busy`] if its transaction is
+    /// running, or must still be completed by [`Store::recover`].
     pub fn free(&self, id: &str) -> Result<()> {
+        self.delete(id, &Receipt::ordered(&Free))
+    }
+
+    fn delete(&self, id: &str, receipt: &Receipt) -> Result<()> {
         let path = self.path.join(id);
         if let Some((parent, directory)) = self.earlier(id).context("read", &path)? {
-            return empty_earlier(&parent, &directory, id).context("delete", &path);
+            return empty_earlier((&parent, id), &directory, receipt).context("delete", &path);
         }
         let directory = self.own(id).context("read", &path)?.ok_or(Error::Unknown(id.into()))?;
         let free = || {
@@ -375,7 +384,7 @@ impl<F: Fs> Store<F> {
                 // Without valid records nothing can be recovered, and the areas stay as they are.
                 Ok(None) | Err(_) => Entry::lock(&self.directory, id)?,
             };
-            entry.map(|it| found(it.remove())).transpose()
+            entry.map(|it| found(it.delete(receipt))).transpose()
         };
         free().context("delete", &path)?.map(drop).ok_or_else(|| Error::Busy(id.into()))
     }
@@ -385,6 +394,18 @@ impl<F: Fs> Store<F> {
         let record = |name: &str| self.directory.stat(Path::new(id).join(name)).ok().flatten();
         let undone = || record(UNDONE).map(|it| it.changed);
         record(SIZE).or_else(|| record(PROGRESS)).map(|it| it.modified).or_else(undone)
+    }
+
+    /// Whether a commit has begun, and cannot be recovered for now. Its entry may have the only old
+    /// bytes of a half-edited file, and the only record of what is in its areas.
+    fn is_stranded(&self, id: &str) -> bool {
+        let Ok(Some(directory)) = self.own(id) else { return false };
+        match self.unfinished(&directory, id) {
+            Ok(Some(Interrupted::Unreachable(it))) => {
+                !matches!(commit::progress_name(&it), Ok(None))
+            }
+            other => other.is_err(),
+        }
     }
 
     /// Deletes the entries that `retention` no longer covers, and returns them. If one cannot be
@@ -398,14 +419,13 @@ impl<F: Fs> Store<F> {
         for kept in all {
             let age = since(kept.time);
             let is_excess = total > retention.bytes && kept.files > 0;
-            if age < retention.promised || age <= retention.age && !is_excess {
+            if age <= retention.age && !is_excess || self.is_stranded(&kept.id) {
                 continue;
             }
             // A recovery may have displaced the versions long after the transaction began.
-            if self.ended(&kept.id).is_some_and(|it| since(it) < retention.promised) {
-                continue;
-            }
-            match self.free(&kept.id) {
+            let age = self.ended(&kept.id).map_or(age, |it| since(it).min(age));
+            let Some(receipt) = Receipt::expired(age, retention.promised) else { continue };
+            match self.delete(&kept.id, &receipt) {
                 Ok(()) => {
                     total = total.saturating_sub(kept.bytes);
                     expired.iter_mut().for_each(|it| it.push(kept.clone()));
@@ -444,8 +464,13 @@ fn resume<F: Fs>(mut commit: Commit<F>) -> Result<Option<Outcome>> {
     Ok(is_news.then_some(outcome))
 }
 
-fn empty_earlier<F: Fs>(parent: &Tree<F>, directory: &Tree<F>, id: &str) -> io::Result<()> {
-    parent.fs.list(&directory.handle)?.iter().try_for_each(|name| directory.remove(name))?;
+fn empty_earlier<F: Fs>(
+    (parent, id): (&Tree<F>, &str),
+    directory: &Tree<F>,
+    receipt: &Receipt,
+) -> io::Result<()> {
+    let names = parent.fs.list(&directory.handle)?;
+    names.iter().try_for_each(|name| delete_in(directory, name, receipt))?;
     match parent.fs.remove_directory(parent.entry(id)) {
         // The parent belongs to root.
         Err(error) if refusal(&error).is_some() => Ok(()),

@@ -215,7 +215,7 @@ impl<F: Fs> Transaction<F> {
             let error = Err(error).context("write the journal for", &self.site.path);
             // No step has been made, so this needs no undoing once the record is gone for good.
             let directory = &self.site.entry.directory;
-            if directory.remove(PROGRESS).and_then(|()| directory.sync()).is_ok() {
+            if directory.remove_own(PROGRESS).and_then(|()| directory.sync()).is_ok() {
                 let _ = self.abort();
             }
             return error;
@@ -267,7 +267,7 @@ fn sync_data<F: Fs>(site: &mut Site<F>) -> io::Result<()> {
 fn destroy<F: Fs>(site: &Site<F>, journal: &mut Journal) {
     for step in journal.moves.iter_mut().filter(|it| it.new.is_some()) {
         if step.old.take_if(|old| old.kind == Kind::File).is_some() {
-            let _ = site.top.remove(&step.path);
+            let _ = site.top.remove_own(&step.path);
         }
     }
 }

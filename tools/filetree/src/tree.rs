@@ -152,16 +152,4 @@ impl<F: Fs> Tree<F> {
         }
         Ok(all)
     }
-
-    /// Removes an entry, if it exists, and all below it.
-    pub(crate) fn remove(&self, path: impl AsRef<Path>) -> Result<()> {
-        for (path, stat) in self.walk(path.as_ref(), true)?.iter().rev() {
-            let (parent, name) = self.locate(path)?;
-            found(match stat.is_directory() {
-                true => self.fs.remove_directory(parent.entry(name)),
-                false => self.fs.unlink(parent.entry(name)),
-            })?;
-        }
-        Ok(())
-    }
 }

@@ -97,6 +97,39 @@ fn recovery_ends_interrupted_transactions_in_a_renamed_top() {
 }
 
 #[test]
+fn a_commit_that_cannot_be_recovered_for_now_does_not_expire() {
+    as_user(|rig| {
+        rig.write("file", "old");
+        let mut transaction = rig.begin(Options::all_or_nothing());
+        let staged = transaction.edit("file".as_ref(), &rig.stat("file")).expect("staged");
+        transaction.write(staged, 0, b"new").expect("written");
+        drop(transaction.apply(vec![rig.change("file", New::File(staged))]).expect("applied"));
+        // It was interrupted while going back, long ago.
+        let entry = rig.kept.join("1000");
+        fs::rename(rig.kept.join(names(&rig.kept).remove(0)), &entry).expect("renamed");
+        fs::rename(entry.join("progress"), entry.join("undo")).expect("renamed");
+        let mut uncommitted = rig.begin(Options::all_or_nothing());
+        rig.file(&mut uncommitted, "other", "never");
+        drop(uncommitted);
+        fs::rename(rig.kept.join(names(&rig.kept).remove(1)), rig.kept.join("2000")).expect("done");
+        let expire = || {
+            let expired = rig.store.expire(&Retention::DEFAULT).expect("expired");
+            Vec::from_iter(expired.into_iter().map(|it| it.id))
+        };
+        let away = rig.top.with_file_name("unmounted");
+        fs::rename(&rig.top, &away).expect("renamed");
+        assert_eq!(expire(), ["2000"]);
+        fs::rename(&away, &rig.top).expect("renamed");
+        let journal = fs::read(entry.join("journal")).expect("read");
+        fs::write(entry.join("journal"), "damaged").expect("written");
+        assert!(expire().is_empty());
+        fs::write(entry.join("journal"), journal).expect("written");
+        assert!(rig.store.recover(None).expect("recovered")[0].result.is_ok());
+        assert_eq!(rig.read("file"), "old");
+    });
+}
+
+#[test]
 fn a_damaged_journal_deletes_nothing() {
     as_user(|rig| {
         rig.write("file", "old");

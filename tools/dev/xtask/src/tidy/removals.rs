@@ -8,21 +8,25 @@ use crate::tree::File;
 use crate::Offence;
 
 /// The code for private copies, checkpoints, loans, workspaces and kept versions.
-const GUARDED: [&str; 7] = [
+const GUARDED: [&str; 11] = [
+    "tools/api/src/",
+    "tools/checkpoint-file/src/",
     "tools/clusterctl/src/",
     "tools/filetree/src/",
     "tools/holond/src/checkpoint/",
     "tools/holond/src/job/carried",
     "tools/holond/src/job_files/",
     "tools/holond/src/lending/",
+    "tools/holond/src/migrate/",
+    "tools/holond/src/transfer/",
     "tools/workspace/src/",
 ];
 /// The system calls behind `discard` and behind the transactions.
 const IMPLEMENTATION: [&str; 2] =
     ["tools/filetree/src/discard.rs", "tools/filetree/src/fs/real.rs"];
-/// The transactions remove their staged files and records with `Fs::unlink`. Their simulation
-/// shows that they lose nothing else.
-const TRANSACTIONS: &str = "tools/filetree/src/";
+/// These declare `Fs::unlink`, or call it for the second name that a rename on NFS makes.
+const RENAMES: [&str; 3] =
+    ["tools/filetree/src/fs.rs", "tools/filetree/src/swap.rs", "tools/filetree/src/tree.rs"];
 
 /// The functions that remove a file or a tree, and the system calls' numbers.
 const NAMES: [&str; 6] =
@@ -40,10 +44,15 @@ pub(super) fn check(file: &File, offences: &mut Vec<Offence>) {
     let lines: Vec<&str> = file.text().unwrap_or_default().lines().collect();
     let begins_tests =
         |it: &[&str]| it[0] == "#[cfg(test)]" && it[1].contains("mod ") && it[1].ends_with('{');
-    let end = lines.windows(2).position(begins_tests).unwrap_or(lines.len());
-    for (index, line) in lines[..end].iter().enumerate() {
+    let mut is_in_tests = false;
+    for (index, line) in lines.iter().enumerate() {
+        is_in_tests =
+            is_in_tests && *line != "}" || lines.get(index..index + 2).is_some_and(begins_tests);
+        if is_in_tests {
+            continue;
+        }
         let mut code = line.split("//").next().unwrap_or_default().to_owned();
-        if path.starts_with(TRANSACTIONS) {
+        if RENAMES.contains(&path) {
             code = code.replace(".unlink(", "").replace("fn unlink(", "");
         }
         let mut words = code.split(|c: char| !c.is_alphanumeric() && c != '_');
@@ -104,15 +113,22 @@ mod tests {
     }
 
     #[test]
-    fn the_transactions_remove_only_through_their_interface() {
+    fn the_code_after_a_module_of_tests_is_checked() {
+        let text = "#[cfg(test)]\nmod tests {\n    unlink(a);\n}\nunlink(b);\n";
+        assert_eq!(lines(CARRY, text), [5]);
+    }
+
+    #[test]
+    fn the_transactions_unlink_only_to_rename() {
         let text = "self.fs.unlink(self.spare)\nfs::unlink(path)\nfs::remove_file(path)\n";
         assert_eq!(lines("tools/filetree/src/swap.rs", text), [2, 3]);
+        assert_eq!(lines("tools/filetree/src/store.rs", text), [1, 2, 3]);
     }
 
     #[test]
     fn the_guarded_code_has_not_moved() {
         let files = crate::tree::files(&crate::tree::root()).expect("a checkout");
-        for place in GUARDED.iter().chain(&IMPLEMENTATION) {
+        for place in GUARDED.iter().chain(&IMPLEMENTATION).chain(&RENAMES) {
             assert!(files.iter().any(|it| it.path.starts_with(place)), "{place}");
         }
     }
