@@ -3,7 +3,7 @@
 //! After a restore, nothing tells for sure whether a changed file is the lost run's or the user's,
 //! and even the lost run's may be the only form of the user's data.
 
-use crate::entry::{Origin, Version};
+use crate::entry::{Entry, Info, Origin, Version, INFO};
 use crate::error::Result;
 use crate::fs::{Access, Fs, Kind};
 use crate::inode;
@@ -18,11 +18,24 @@ impl Origin {
     pub const AFTER_RESTORE: &str = "write-back after a restore";
     /// The label of the copy in which a lost run has worked.
     pub const LOST_RUN: &str = "lost run";
+    /// The label of a commit that has gone back, but could not restore every old version.
+    const PARTLY_UNDONE: &str = "partly undone update";
 
     /// Whether its versions stay until they are freed, or all of them have been written again. The
     /// label decides, because that is stored before anything is displaced.
     pub fn is_held(&self) -> bool {
-        [Self::ROLLBACK, Self::AFTER_RESTORE, Self::LOST_RUN].contains(&&*self.label)
+        [Self::ROLLBACK, Self::AFTER_RESTORE, Self::LOST_RUN, Self::PARTLY_UNDONE]
+            .contains(&&*self.label)
+    }
+}
+
+impl<F: Fs> Entry<F> {
+    /// Holds what going back has left. Nobody wanted it replaced, and its file may be half edited.
+    pub(crate) fn hold_undone(&self) -> io::Result<()> {
+        let info = self.read::<Info>(INFO)?.filter(|it| !it.origin.is_held());
+        let Some(mut info) = info else { return Ok(()) };
+        info.origin.label = Origin::PARTLY_UNDONE.into();
+        self.write(INFO, &info)
     }
 }
 

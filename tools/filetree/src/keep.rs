@@ -141,6 +141,9 @@ impl<F: Fs> Commit<F> {
         let keep = || {
             let directory = &self.site.entry.directory;
             if !previous.is_empty() {
+                if self.goes_back {
+                    self.site.entry.hold_undone()?;
+                }
                 let files = directory.make(FILES)?;
                 directory.sync()?;
                 let (parts, whole): (Vec<_>, _) =

@@ -130,6 +130,24 @@ fn a_commit_that_cannot_be_recovered_for_now_does_not_expire() {
 }
 
 #[test]
+fn a_version_that_going_back_cannot_restore_does_not_expire() {
+    as_user(|rig| {
+        rig.write("file", "old");
+        let mut transaction = rig.begin(Options::all_or_nothing());
+        let change = rig.file(&mut transaction, "file", "new");
+        drop(transaction.apply(vec![change]).expect("applied"));
+        let id = names(&rig.kept).remove(0);
+        let entry = rig.kept.join(&id);
+        fs::rename(entry.join("progress"), entry.join("undo")).expect("renamed");
+        rig.write("file", "new, and edited");
+        assert!(rig.store.recover(None).expect("recovered")[0].result.is_ok());
+        let none = Retention { age: Duration::ZERO, bytes: 0, promised: Duration::ZERO };
+        assert_eq!(rig.store.expire(&none).expect("expired"), []);
+        assert_eq!([rig.read("file"), rig.previous(&id, "file")], ["new, and edited", "old"]);
+    });
+}
+
+#[test]
 fn a_damaged_journal_deletes_nothing() {
     as_user(|rig| {
         rig.write("file", "old");
