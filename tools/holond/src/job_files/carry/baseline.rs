@@ -50,7 +50,7 @@ pub(super) struct Doubt {
     pub(super) may_be_transient: bool,
     /// Set if no writes were recorded at all.
     pub(super) is_unrecorded: bool,
-    /// Whether the record shows that it is the job's, so that a rollback in place undoes the change.
+    /// Whether the record shows that it is the job's, so that a rollback in place undoes it.
     #[serde(default)]
     pub(super) is_recorded: bool,
     /// Whether a crash has left it older than the checkpoint, so that every merge replaces it.
@@ -228,7 +228,7 @@ impl Baseline {
         self.entries.get(path).map(|it| it.fingerprint) != now.map(|it| Some(it.fingerprint()))
     }
 
-    /// Whether a merge may displace changes that it cannot tell from the job's, apart from `doubts`.
+    /// Whether a merge may displace changes that it cannot tell from the job's, besides `doubts`.
     pub(super) fn is_guess(&self) -> bool {
         self.is_assumed || self.epoch.is_some_and(|it| it.is_restored && !it.undoes_nothing)
     }

@@ -13,8 +13,8 @@ pub(super) const HAS_CHANGED: &str = "has changed since the job left it";
 const IS_DOUBTFUL: &str = "has changed since the checkpoint, and perhaps not by the job";
 const IS_UNRECORDED: &str =
     "has changed since the checkpoint, and the job's writes were not recorded";
-/// Appended to the name of a database, these are the files that SQLite and DuckDB would apply to any
-/// version of it. A wider rule would take `main.c` for a side file of `main`.
+/// Appended to the name of a database, these are the files that SQLite and DuckDB would apply to
+/// any version of it. A wider rule would take `main.c` for a side file of `main`.
 const SIDE_FILES: [&str; 4] = ["-journal", "-wal", "-shm", ".wal"];
 /// Those of them to which a commit can go without a change of the database.
 const LOGS: [&str; 2] = ["-wal", ".wal"];

@@ -7,7 +7,7 @@ use crate::host::{planted, rights};
 use crate::job::carried::Place;
 use crate::job::lent::printable;
 use crate::job_files::copy::listing::{Form, Item, Listing};
-use crate::job_files::copy::mirror::Mirror;
+use crate::job_files::copy::mirror::{Mirror, RESERVE_LEN};
 use crate::job_files::copy::walk::Tree;
 use crate::job_files::JobFiles;
 use crate::node::Node;
@@ -202,7 +202,8 @@ pub(super) fn give(
         let data = tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?.metadata()?;
         Ok(data.blocks().saturating_mul(512))
     };
-    require_room(node, "they", listing.keys().map(space).sum::<Result<_>>()?)?;
+    let needed: u64 = listing.keys().map(space).sum::<Result<_>>()?;
+    require_room(node, "they and a reserve", needed.saturating_add(RESERVE_LEN))?;
     let store = kept_store(node, user)?;
     // If it is dropped, the next recovery deletes it.
     let deposit = rights::as_user(user, || Ok(store.put(origin)?))?;

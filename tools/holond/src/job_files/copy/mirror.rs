@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 /// If more entries have changed, one sync of their file system is faster than one for each.
 const SYNCS_MAX: usize = 32;
 /// The space that a private copy leaves free, so that the daemon can still write its state.
-const RESERVE_LEN: u64 = 16 << 20;
+pub(crate) const RESERVE_LEN: u64 = 16 << 20;
 
 /// A chunk that a mirror lacks.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -361,12 +361,12 @@ fn a_copy_that_does_not_fit_does_not_fill_the_store() {
     holon_simkit::needs_root!();
     let bench = Bench::new(false, "mkdir ../holon-replaced");
     let (top, stores) = (bench.top.path(), Mounted(bench.top.path().join("holon-replaced")));
-    sh_as_root(top, "mount -t tmpfs -o size=1m,mode=755 store holon-replaced");
+    sh_as_root(top, "mount -t tmpfs -o size=24m,mode=755 store holon-replaced");
     bench.work_in_copy();
-    sh(&bench.copy, "yes | head -c 2M >large");
+    sh(&bench.copy, "yes | head -c 12M >large");
     bench.hear(|it| (it.forge().restarts, it.carried[0].copy_on) = (1, None));
     assert!(bench.copy.join("large").exists());
-    assert!(holon_filetree::Capacity::available_for(&stores.0) > 900 << 10);
+    assert!(holon_filetree::Capacity::available_for(&stores.0) > 23 << 20);
 }
 
 #[test]
