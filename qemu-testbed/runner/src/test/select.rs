@@ -6,9 +6,9 @@ use super::{changed, checks, guests, shards};
 use crate::cli;
 use crate::image::Kernel;
 
-/// The scenarios that are not in the full set: they take more than ten minutes, or repeat another
-/// one with more programs or rounds. They run with `--soak`, or by their exact name. So does
-/// `lintian`, which needs root and a set of packages of its own.
+/// The scenarios that are not in the full set: they are very slow, or repeat another one with more
+/// programs or rounds. They run with `--soak`, or by their exact name. So does `lintian`, which
+/// needs root and a set of packages of its own. A test in `shards.rs` limits the others' durations.
 pub(super) const SOAK: &[&str] = &[
     "everyday-moments-2",
     "files-long-twins",
