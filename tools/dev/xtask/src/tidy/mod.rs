@@ -1,5 +1,6 @@
 //! Checks that need only the text of the files: sizes, leftovers, licences and links.
 
+mod changelog;
 mod forwarded;
 mod kernel;
 mod leftovers;
@@ -28,6 +29,7 @@ pub fn check_files(files: &[File]) -> Vec<Offence> {
     let mut offences = Vec::new();
     for file in files {
         sizes::check(file, &mut offences);
+        changelog::check(file, &mut offences);
         leftovers::check(file, &mut offences);
         licence::check(file, &mut offences);
         kernel::check(file, &mut offences);
