@@ -20,7 +20,6 @@ pub(crate) mod kill;
 mod pins;
 pub(crate) mod relatives;
 mod search;
-pub(crate) mod sessions;
 pub(crate) mod stubs;
 mod sysinfo;
 pub(crate) mod ticks;

@@ -20,7 +20,7 @@ use super::{
     driver::{self, counters, MIGRATE, SURROGATE},
     dump::outgoing::{self, OUTGOING},
     exec, file_hooks,
-    guard::{cpu::Traps, cpu_waits, displaced, sessions, uncached, Guard},
+    guard::{cpu::Traps, cpu_waits, displaced, uncached, Guard},
     ioctl,
     migrate::{exclusion, homeward::pending},
     placement::{capacity, learn, listed},
@@ -29,7 +29,7 @@ use super::{
         load,
     },
     runtime::{self, residents, watches, Input, Runtime},
-    surrogate::{self, helper::HELPER, record::RECORDS},
+    surrogate::{self, helper::HELPER, record::RECORDS, sessions},
     types::outcome::restore_failure,
 };
 use crate::{base::subsystem::Subsystem, job, net::Down};

@@ -6,6 +6,7 @@ pub(crate) mod delegation;
 pub(crate) mod departures;
 pub(crate) mod helper;
 pub(crate) mod record;
+pub(crate) mod sessions;
 pub(crate) mod shutdown;
 pub(crate) mod signals;
 

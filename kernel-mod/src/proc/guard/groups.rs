@@ -9,13 +9,14 @@ use alloc::{sync::Arc, vec::Vec};
 use kapi::{alloc::collected, task::Task, Errno, Result};
 use netproto::{msg::process::Ids, GlobalPid, JobId};
 
-use super::{root_of, root_of_tree, search, sessions};
+use super::{root_of, root_of_tree, search};
 use crate::{
     job,
     proc::{
         runtime::rpc,
         surrogate::{
             record::{Record, RECORDS},
+            sessions,
             signals::EXITED_GROUPS,
         },
     },

@@ -25,13 +25,16 @@ use super::{
     caller::Guest,
     calling_program, groups,
     kill::{self, Signal},
-    root_of_tree, search, sessions,
+    root_of_tree, search,
 };
 use crate::{
     job,
     proc::{
         runtime::rpc,
-        surrogate::record::{Record, RECORDS},
+        surrogate::{
+            record::{Record, RECORDS},
+            sessions,
+        },
     },
 };
 

@@ -33,13 +33,12 @@ use super::{
 use crate::{
     job::{self, list::Job},
     proc::{
-        guard::sessions,
         object::{
             fd::{copied, path, replaced},
             file_pages, held, layout, stores, vdso,
         },
         runtime::rpc,
-        surrogate::{self, record::Record, signals::EXITED_GROUPS},
+        surrogate::{self, record::Record, sessions, signals::EXITED_GROUPS},
         types::outcome::restore_failure,
     },
 };

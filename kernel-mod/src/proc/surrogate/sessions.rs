@@ -30,7 +30,7 @@ pub(crate) fn note(group: GlobalPid, session: u32) -> Result {
     Ok(())
 }
 
-pub(super) fn of(group: GlobalPid) -> Option<u32> {
+pub(crate) fn of(group: GlobalPid) -> Option<u32> {
     job::lock().ok()?[&SESSIONS].iter().find(|(it, _)| *it == group).map(|(_, session)| *session)
 }
 
