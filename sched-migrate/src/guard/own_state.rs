@@ -135,9 +135,9 @@ fn mmap(args: &[u64; 6], caller: &dyn Caller) -> Verdict {
     let cannot_wait = flags & (SHARED | FIXED | ANONYMOUS) == SHARED | FIXED
         && protection & PROT_WRITE != 0
         && caller.file(int(fd)) == FileClass::Holonfs;
-    if (flags & HUGETLB != 0 || protection == PROT_EXEC || cannot_wait) && caller.is_balanced() {
-        PreferHome(Cause::Pins)
-    } else if flags & SHARED != 0 && (flags & ANONYMOUS != 0 || is_zero()) && is_too_much() {
+    let pins = flags & HUGETLB != 0 || protection == PROT_EXEC || cannot_wait;
+    let is_shared_memory = || flags & SHARED != 0 && (flags & ANONYMOUS != 0 || is_zero());
+    if pins && caller.is_balanced() || is_shared_memory() && is_too_much() {
         PreferHome(Cause::Pins)
     } else if flags & ANONYMOUS == 0 {
         files::check(Call::mmap, args, caller)

@@ -78,13 +78,13 @@ fn is_plain_message(header: u64, caller: &dyn Caller) -> Option<bool> {
 /// Whether control data passes a descriptor that pins the tree. `None` if the kernel rejects it.
 fn passes_pin(control: u64, len: u64, caller: &dyn Caller) -> Option<bool> {
     const HEADER_LEN: u64 = 16;
-    const SCM_RIGHTS: u64 = SOL_SOCKET as u64 | 1 << 32;
+    const SCM_RIGHTS: u64 = 1;
     /// Enough for the kernel's 253 descriptors, even with a header for each.
     const SEARCHED_MAX: u64 = 8192;
     let (mut at, end) = (control, control.checked_add(len.min(SEARCHED_MAX))?);
     while at.checked_add(HEADER_LEN)? <= end {
         let part_len = caller.word(at).filter(|it| (HEADER_LEN..=end - at).contains(it))?;
-        let has_rights = caller.word(at + 8)? == SCM_RIGHTS;
+        let has_rights = caller.word(at + 8)? == u64::from(SOL_SOCKET) | SCM_RIGHTS << 32;
         let count = if has_rights { (part_len - HEADER_LEN) / 4 } else { 0 };
         for index in 0..count {
             let fd = number(at + HEADER_LEN + 4 * index, caller)?;
