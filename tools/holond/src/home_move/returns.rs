@@ -258,7 +258,7 @@ fn discard(path: &Path) -> std::io::Result<()> {
         log::warn!("temporary files that could not be restored are kept in {}", aside.display());
         return fs::rename(path, aside);
     }
-    fs::remove_file(path).or_else(|_| fs::remove_dir_all(path))
+    holon_filetree::discard::remove_own_tree(path)
 }
 
 #[cfg(test)]

@@ -8,12 +8,13 @@ use crate::tree::File;
 use crate::Offence;
 
 /// The code for private copies, checkpoints, loans, workspaces and kept versions.
-const GUARDED: [&str; 11] = [
+const GUARDED: [&str; 12] = [
     "tools/api/src/",
     "tools/checkpoint-file/src/",
     "tools/clusterctl/src/",
     "tools/filetree/src/",
     "tools/holond/src/checkpoint/",
+    "tools/holond/src/home_move/returns",
     "tools/holond/src/job/carried",
     "tools/holond/src/job_files/",
     "tools/holond/src/lending/",
