@@ -198,8 +198,8 @@ impl Baseline {
         Self { epoch: Some(epoch), ..Self::of(listing) }
     }
 
-    /// That of a departure is synced only after the downtime, so a power cut can leave a part of it.
-    /// This counts as none.
+    /// That of a departure is synced only after the downtime, so a power cut can leave a part of
+    /// it. This counts as none.
     pub(super) fn load(place: &Place) -> Result<Option<Self>> {
         let is_torn = |it: &serde_json::Error| it.is_eof() || it.is_syntax();
         match load(&place.baseline()) {

@@ -95,9 +95,7 @@ impl Judge {
         }
         world.cases.insert("full disk");
         // The work begins with the recovery from such a fault.
-        if !has_failed
-            || ["failed call", "failed sync", "crash at a call"].iter().any(|it| world.has(it))
-        {
+        if !has_failed || world.has_interrupted_work() {
             return Ok(());
         }
         world.cases.insert("failure for lack of room");
@@ -131,8 +129,7 @@ impl Judge {
         let (told, top) =
             (world.rig.nodes.told(), world.rig.spare.top.join(self.count.to_string()));
         // A daemon cannot report what it could not complete. `clusterctl files list` still has it.
-        let is_excused =
-            ["failed call", "failed sync", "crash at a call"].iter().any(|it| world.has(it));
+        let is_excused = world.has_interrupted_work();
         fs::create_dir(&top).expect("created");
         chown(&top, Some(world.rig.user.uid), None).expect("given");
         let mut notes = Vec::new();

@@ -372,7 +372,7 @@ impl<'a> Trial<'a> {
     fn settle(&mut self) {
         self.world.boot();
         let world = &mut self.world;
-        if ["failed call", "failed sync", "full disk", "race"].iter().any(|it| world.has(it)) {
+        if world.has_interrupted_work() || world.has("full disk") || world.has("race") {
             world.log("the daemons restart");
             SLOTS.into_iter().for_each(|slot| world.rig.nodes.kill(slot));
             world.restart_daemons();

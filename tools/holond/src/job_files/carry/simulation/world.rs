@@ -218,6 +218,11 @@ impl<'a> World<'a> {
         self.cases.contains(case)
     }
 
+    /// Whether a call of a daemon has failed, or a daemon has died at one.
+    pub(super) fn has_interrupted_work(&self) -> bool {
+        ["failed call", "failed sync", "crash at a call"].iter().any(|it| self.has(it))
+    }
+
     pub(super) fn works_in_original(&self) -> bool {
         self.run.as_ref().is_some_and(|it| it.1 == self.original)
     }

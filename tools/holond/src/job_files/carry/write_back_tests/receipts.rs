@@ -388,3 +388,15 @@ fn a_move_or_an_order_is_a_receipt() {
         assert!(!bench.copy.exists() && bench.kept_sets().is_empty());
     }
 }
+
+#[test]
+fn a_baseline_that_a_power_cut_has_torn_does_not_withhold_the_results() {
+    holon_simkit::needs_root!();
+    for rest in ["", "{\"entries\":[", "\0\0"] {
+        let bench = Bench::new(false, "echo 1 >input");
+        bench.work_in_copy();
+        fs::write(bench.place().baseline(), rest).expect("written");
+        assert_eq!(bench.end(), None);
+        assert_eq!(sh(&bench.original, "cat input result"), "1\ndone\n");
+    }
+}
