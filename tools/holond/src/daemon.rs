@@ -161,7 +161,6 @@ pub fn run() -> Result<()> {
     reattach::adopt(&daemon.jobs);
     adopt::run(&daemon.jobs);
     writes::adopt(&daemon.jobs);
-    daemon.jobs.witnesses.adopt(crate::job::stdio::fd_store::take_witnesses());
     if let Some(device) = daemon.node.device.clone() {
         for slot in device.peers_up()? {
             if daemon.node.config.node(slot).is_none() {
