@@ -98,8 +98,9 @@ impl CarriedMount {
         let point = self.point(root)?;
         mount(Some(&link(&source)), &link(&point), NONE, MsFlags::MS_BIND, NONE)?;
         if matches!(self.source, Source::Copy(_)) {
-            // This also clears a `noexec` of the state directory.
-            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+            // This also clears a `noexec` of the state directory. A node with release 0.3.0 learns
+            // from the access times what the job has read.
+            let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_STRICTATIME;
             let flags = flags | self.restrictions.mount_flags() | MsFlags::MS_BIND;
             let mounted = self.point(root)?;
             mount(NONE, &link(&mounted), NONE, flags | MsFlags::MS_REMOUNT, NONE)?;
