@@ -31,6 +31,9 @@ const TEST_PROGRAMS: &[(&str, &str)] = &[
     ("gcc", "gcc"),
     ("objdump", "binutils"),
     ("mkfs.ext4", "e2fsprogs"),
+    ("mkfs.xfs", "xfsprogs"),
+    ("mkfs.btrfs", "btrfs-progs"),
+    ("sqlite3", "sqlite3"),
     ("losetup", "mount"),
     ("ssh-keygen", "openssh-client"),
 ];
