@@ -4,6 +4,7 @@ use crate::cluster::record::JobRecord;
 use crate::cluster::table::store;
 use crate::job::carried::Place;
 use crate::job_files::copy::listing::{Item, Listing};
+use crate::job_files::copy::Attributes;
 use crate::job_files::digest::path_of;
 use anyhow::{Context, Result};
 use holon_api::arg::Arg;
@@ -25,7 +26,14 @@ pub(super) struct Baseline {
     pub(super) doubts: BTreeMap<PathBuf, Doubt>,
     /// Release 0.2.0 has not noted this.
     pub(super) epoch: Option<Epoch>,
+    /// The files whose pages a failed sync may have left unwritten.
+    pub(super) unsynced: BTreeMap<PathBuf, Unsynced>,
 }
+
+/// The inode number, permissions and mtime that a file had after a failed sync. Unlike its ctime,
+/// they outlast a commit that goes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Unsynced(pub(super) u64, pub(super) u32, pub(super) Time);
 
 /// When a baseline was taken.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -139,27 +147,31 @@ struct Stored {
     doubts: Vec<(Arg, Doubt)>,
     #[serde(default)]
     epoch: Option<Epoch>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unsynced: Vec<(Arg, Unsynced)>,
 }
 
 impl From<Stored> for Baseline {
-    fn from(Stored { entries, is_assumed, details, doubts, epoch }: Stored) -> Self {
+    fn from(Stored { entries, is_assumed, details, doubts, epoch, unsynced }: Stored) -> Self {
         let mut details = details.into_iter();
         let entries = entries.into_iter().map(|(path, fingerprint, access)| {
             let known = Known { fingerprint, access, details: details.next().flatten() };
             (path_of(&path).into(), known)
         });
         let doubts = doubts.iter().map(|(path, it)| (path_of(path).into(), *it)).collect();
-        Self { entries: entries.collect(), is_assumed, doubts, epoch }
+        let unsynced = unsynced.iter().map(|(path, it)| (path_of(path).into(), *it)).collect();
+        Self { entries: entries.collect(), is_assumed, doubts, epoch, unsynced }
     }
 }
 
 impl From<Baseline> for Stored {
-    fn from(Baseline { entries, is_assumed, doubts, epoch }: Baseline) -> Self {
+    fn from(Baseline { entries, is_assumed, doubts, epoch, unsynced }: Baseline) -> Self {
         let details = entries.values().map(|it| it.details).collect();
         let entries =
             entries.iter().map(|(path, it)| (path.as_os_str().into(), it.fingerprint, it.access));
         let doubts = doubts.iter().map(|(path, it)| (path.as_os_str().into(), *it)).collect();
-        Self { entries: entries.collect(), is_assumed, details, doubts, epoch }
+        let unsynced = unsynced.iter().map(|(path, it)| (path.as_os_str().into(), *it)).collect();
+        Self { entries: entries.collect(), is_assumed, details, doubts, epoch, unsynced }
     }
 }
 
@@ -236,6 +248,20 @@ impl Baseline {
     /// See [`Known::fingerprint`].
     pub(super) fn is_torn(&self, path: &Path) -> bool {
         self.entries.get(path).is_some_and(|it| it.fingerprint.is_none())
+    }
+
+    /// Whether this is an inode that a failed sync has affected, which must not get results.
+    pub(super) fn is_unsynced(&self, path: &Path, now: &Item) -> bool {
+        self.unsynced.get(path).is_some_and(|it| it.0 == now.number)
+    }
+
+    /// Whether it also is the version of the baseline, which then has to be written again, whatever
+    /// it reads as. A later change is another program's.
+    pub(super) fn is_damaged(&self, path: &Path, now: &Item) -> bool {
+        let Attributes { mode, modified, .. } = now.attributes;
+        let is_same = |it: &Known| it.details.is_none_or(|then| then.modified == modified);
+        self.unsynced.get(path) == Some(&Unsynced(now.number, mode, modified))
+            && self.entries.get(path).is_some_and(is_same)
     }
 
     /// Takes over what an interrupted commit has done to the `original`.

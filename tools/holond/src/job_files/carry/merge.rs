@@ -110,6 +110,7 @@ impl Sides<'_> {
             return Err(HAS_CHANGED);
         }
         let is_cleared = self.is_volatile && theirs.is_none();
+        let is_redone = is_redone || theirs.is_some_and(|it| self.baseline.is_damaged(path, it));
         let is_ours =
             is_redone || self.baseline.differs(path, ours) || is_cleared && used.contains(path);
         let is_exempt =

@@ -56,8 +56,6 @@ pub(super) struct Original {
     baseline: Baseline,
     /// What the present pass has made of an assumed baseline.
     guessed: Option<Baseline>,
-    /// The result of [`unsynced::tear`].
-    unsynced: HashSet<PathBuf>,
     pub(super) update: Update,
     intent: Intent,
     /// See [`Merged::doubtful`].
@@ -129,7 +127,6 @@ impl Original {
             scanner: Scanner::default(),
             baseline: Baseline::default(),
             guessed: None,
-            unsynced: HashSet::new(),
             update: Update::new(&it.node, &record.account, origin)?,
             intent: Intent::new(),
             doubtful: Vec::new(),
@@ -139,7 +136,7 @@ impl Original {
         };
         this.update.keeps_renamed = is_rollback;
         this.find_baseline(it)?;
-        this.unsynced = unsynced::tear(&mut this.baseline, &this.place, (record, &this.tree))?;
+        unsynced::mark(&mut this.baseline, &this.place, (record, &this.tree))?;
         Ok(this)
     }
 
@@ -324,7 +321,10 @@ impl Original {
         self.doubtful.clone_from(&merged.doubtful);
         let present = Present {
             listing: &original,
-            is_torn: &|path| baseline.is_torn(path) || self.unsynced.contains(path),
+            is_torn: &|path| {
+                baseline.is_torn(path)
+                    || original.get(path).is_some_and(|it| baseline.is_unsynced(path, it))
+            },
             // Since a checkpoint, the lost run may have given a number to another file.
             trusts_numbers: !self.is_rollback && self.record.restarts() <= self.record.moves,
         };
@@ -343,8 +343,9 @@ impl Original {
     }
 
     fn apply(&mut self, it: &JobFiles) -> Result<()> {
-        if let Some(guessed) = self.guessed.take() {
-            self.baseline = guessed;
+        let guessed = self.guessed.take();
+        if guessed.is_some() || !self.baseline.unsynced.is_empty() {
+            self.baseline = guessed.unwrap_or_else(|| std::mem::take(&mut self.baseline));
             self.baseline.store(&self.place)?;
         }
         baseline::put(&self.place, &self.place.intent(), &self.intent)?;

@@ -4,7 +4,7 @@
 //! merge would find them equal to the job's, and the job's copy would be deleted.
 
 use super::ancestor::time_of;
-use super::baseline::Baseline;
+use super::baseline::{Baseline, Unsynced};
 use super::original;
 use crate::cluster::record::JobRecord;
 use crate::host::planted::{self, Bug};
@@ -15,7 +15,6 @@ use crate::job_files::JobFiles;
 use anyhow::Result;
 use holon_filetree::discard::{self, Receipt};
 use nix::fcntl::OFlag;
-use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -58,33 +57,28 @@ pub(super) fn sync(it: &JobFiles, record: &JobRecord, index: usize) -> Result<()
     Ok(())
 }
 
-/// Returns the files that the job may have written before a failed sync, whose inodes must not get
-/// its results. Those that are as in the baseline become torn, so that a merge writes them anyway.
-pub(super) fn tear(
+/// Notes the files that the job may have written before a failed sync.
+pub(super) fn mark(
     baseline: &mut Baseline,
     place: &Place,
     (record, tree): (&JobRecord, &Tree),
-) -> Result<HashSet<PathBuf>> {
+) -> Result<()> {
     let failed = match fs::metadata(place.unsynced()) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(HashSet::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         noted => noted.map(|it| (it.mtime(), it.mtime_nsec()))?,
     };
     // The clock of ctimes lags.
     let period = (time_of(&record.started).0 - 1, 0)..=failed;
-    let modified = |path: &PathBuf| {
+    let affected = |path: &PathBuf| {
         let now = tree.open_path(path, OFlag::O_PATH | OFlag::O_NOFOLLOW).ok()?.metadata().ok()?;
+        let state = Unsynced(now.ino(), now.mode() & 0o7777, (now.mtime(), now.mtime_nsec()));
         let is_affected = now.is_file() && period.contains(&(now.ctime(), now.ctime_nsec()));
-        is_affected.then(|| (path.clone(), (now.mtime(), now.mtime_nsec())))
+        is_affected.then(|| (path.clone(), state))
     };
     // A lost run may have appended to a file of its checkpoint, or renamed it.
     let paths = baseline.entries.keys().chain(baseline.doubts.keys());
     let all: Vec<_> =
-        rights::as_user(&record.account, || Ok(paths.filter_map(modified).collect()))?;
-    for (path, modified) in &all {
-        let Some(known) = baseline.entries.get_mut(path) else { continue };
-        if known.details.is_none_or(|then| then.modified == *modified) {
-            known.fingerprint = None;
-        }
-    }
-    Ok(all.into_iter().map(|it| it.0).collect())
+        rights::as_user(&record.account, || Ok(paths.filter_map(affected).collect()))?;
+    baseline.unsynced.extend(all);
+    Ok(())
 }

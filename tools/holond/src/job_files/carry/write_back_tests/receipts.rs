@@ -14,6 +14,7 @@ use crate::job::witnesses;
 use crate::job::writes::{Author, Scope, Writes};
 use crate::job_files::carry::displaced::AddReports;
 use crate::job_files::carry::fetch::ReleaseResults;
+use crate::job_files::carry::original::Sequel;
 use crate::job_files::carry::results::tick;
 use crate::job_files::carry::{kept_store, lost, moving};
 use crate::rpc::ACTION_TIME;
@@ -399,4 +400,22 @@ fn a_baseline_that_a_power_cut_has_torn_does_not_withhold_the_results() {
         assert_eq!(bench.end(), None);
         assert_eq!(sh(&bench.original, "cat input result"), "1\ndone\n");
     }
+}
+
+#[test]
+fn a_failed_sync_gives_no_right_to_replace_a_later_edit() {
+    holon_simkit::needs_root!();
+    let bench = Bench::new(false, ":");
+    bench.hear(|it| it.started = crate::host::time::now_rfc3339());
+    sh(&bench.original, "echo old | tee notes result");
+    bench.leave(":");
+    bench.place().note_unsynced().expect("noted");
+    let inode = sh(&bench.original, "stat -c %i result");
+    let mut first = bench.stage(Sequel::Ended).expect("staged");
+    sh(&bench.original, "echo mine >>notes");
+    assert!(first.commit(&bench.it).is_err());
+    drop(first);
+    assert_eq!(bench.end(), None);
+    assert_eq!(sh(&bench.original, "cat notes result"), "old\nmine\nold\n");
+    assert_ne!(sh(&bench.original, "stat -c %i result"), inode);
 }
