@@ -97,6 +97,12 @@ request!(SetBaseline => ());
 pub(super) struct GetChanges(pub(super) JobRecord, pub(super) usize);
 request!(GetChanges => Option<String>);
 
+/// Asks which entries the last pass would leave different from the copy, although a lost run may be
+/// their author.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ListDoubtful(pub(super) Id);
+request!(ListDoubtful => Vec<Arg>);
+
 enum Target {
     /// With the path of the copy.
     Copy(Box<Mirror>, PathBuf),
@@ -171,6 +177,18 @@ pub(super) fn register(handle: &Arc<JobFiles>) {
             locks::update(it, job);
         }
         Ok(())
+    });
+    handlers.add(handle, |it, ListDoubtful(id), _| {
+        // If the destination has gone, the next pass fails.
+        let found =
+            it.carried.destinations.entries.lock().get(&id).map(|it| it.destination.clone());
+        let locked = found.as_ref().map(|it| it.lock());
+        Ok(match locked.as_deref() {
+            Some(Some(Destination { target: Target::Original(original), .. })) => {
+                original.doubtful.iter().map(|it| it.as_os_str().into()).collect()
+            }
+            _ => Vec::new(),
+        })
     });
     handlers.add(handle, |it, GetChanges(record, index), _| {
         let place = |carried: &Carried| Place::at(&it.node, &record, carried.path());

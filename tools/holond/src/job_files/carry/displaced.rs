@@ -143,11 +143,20 @@ pub(super) fn report(
 
 /// The report about the `files` of a copy that have become the entry `id` of the store.
 pub(super) fn of_copy(node: &Node, id: &str, files: &[PathBuf]) -> String {
+    let files = count(files) + &names(files, NAMES_MAX);
+    format!("a rollback displaced {files} in the job's copy; {}", way_back(node, id))
+}
+
+/// The same for those that a merge leaves alone in the original.
+pub(super) fn of_leftovers(node: &Node, id: &str, files: &[PathBuf]) -> String {
+    let files = count(files) + &names(files, NAMES_MAX);
+    format!("the restored run had other versions of {files}; {}", way_back(node, id))
+}
+
+fn way_back(node: &Node, id: &str) -> String {
     format!(
-        "a rollback displaced {}{} in the job's copy; `clusterctl files recover {id} --to DIR` \
-         writes those versions to DIR on {}, which keeps them until `clusterctl files free {id}`",
-        count(files),
-        names(files, NAMES_MAX),
+        "`clusterctl files recover {id} --to DIR` writes those versions to DIR on {}, which keeps \
+         them until `clusterctl files free {id}`",
         node.name()
     )
 }

@@ -3,7 +3,7 @@
 use super::destination::{
     Changes, CloseDirectory, CopyDirectory, Id, OpenDirectory, Purpose, Step,
 };
-use super::{ancestor, displaced};
+use super::{ancestor, displaced, leftovers};
 use crate::cluster::record::JobRecord;
 use crate::job_files::copy::listing::{Chunks, Listing};
 use crate::job_files::copy::mirror::Supply;
@@ -36,6 +36,8 @@ pub(super) struct Feed<'a> {
     id: Id,
     tree: Tree,
     scanner: Scanner<Chunks>,
+    /// The job and the directory's index, until [`leftovers::keep`] has run, if that is needed.
+    unkept: Option<(JobRecord, usize)>,
     /// The listing of the last pass.
     pub(super) sent: Listing,
 }
@@ -78,7 +80,11 @@ impl<'a> Feed<'a> {
             // From now on, the receiver does not take them for garbage.
             displaced::forward(it, &request.record, request.index, to);
         }
-        Ok(Self { it, to, id, tree, scanner: Scanner::default(), sent: Listing::new() })
+        let OpenDirectory { record, index, purpose, .. } = request;
+        let is_merged = matches!(purpose, Purpose::Arrival | Purpose::WriteBack);
+        let unkept = (is_merged && leftovers::are_possible(record, *index, to))
+            .then(|| (record.clone(), *index));
+        Ok(Self { it, to, id, tree, scanner: Scanner::default(), unkept, sent: Listing::new() })
     }
 
     /// Brings the receiver up to date. `progress` gets the size of each batch.
@@ -88,6 +94,19 @@ impl<'a> Feed<'a> {
         in_use: Vec<Arg>,
         progress: &dyn Fn(u64),
     ) -> Result<()> {
+        let Some((record, index)) = self.unkept.clone() else {
+            return self.send(scan, in_use, progress);
+        };
+        self.send(Scan { is_frozen: false, ..scan }, in_use.clone(), progress)?;
+        leftovers::keep(self.it, (&record, index), (self.to, self.id), (&self.tree, &self.sent))?;
+        self.unkept = None;
+        match scan.is_frozen {
+            true => self.send(scan, in_use, progress),
+            false => Ok(()),
+        }
+    }
+
+    fn send(&mut self, scan: Scan<'_>, in_use: Vec<Arg>, progress: &dyn Fn(u64)) -> Result<()> {
         let listing = self.scanner.follow(&self.tree, scan, &mut Chunks::update)?;
         let removed = self.sent.keys().filter(|it| !listing.contains_key(*it));
         let changed = listing.keys().filter(|it| self.sent.get(*it) != listing.get(*it));

@@ -221,7 +221,8 @@ fn keep(
         log::warn!("job {}: {error:#}; they stay in {}", record.job, copy.display());
         failures.lock().insert(copy.into(), Instant::now());
     });
-    deposited.map(|report| (Receipt::confirmed(&Deposited), report))
+    let report = deposited?.map(|(id, files)| displaced::of_copy(&it.node, &id, &files));
+    Ok((Receipt::confirmed(&Deposited), report))
 }
 
 /// The directory in which a restore builds a copy, and which then gets the one that it displaces.

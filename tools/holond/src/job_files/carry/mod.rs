@@ -7,6 +7,7 @@ mod destination;
 mod displaced;
 mod feed;
 pub(crate) mod fetch;
+mod leftovers;
 mod locks;
 mod lost;
 mod merge;

@@ -59,7 +59,7 @@ pub(super) struct Original {
     pub(super) update: Update,
     intent: Intent,
     /// See [`Merged::doubtful`].
-    doubtful: Vec<PathBuf>,
+    pub(super) doubtful: Vec<PathBuf>,
     /// The result of [`Sides::outdate`].
     inputs: Vec<PathBuf>,
     /// The files that a rollback creates again.

@@ -182,13 +182,13 @@ pub(super) fn recover(it: &JobFiles, user: &Account, top: Option<&Path>) -> Resu
 }
 
 /// Puts the files of a lost run's copy, which has this listing, into the store of their user.
-/// Returns the report, unless there are none.
+/// Returns the entry's ID and the files, unless there are none.
 pub(super) fn give(
     node: &Node,
     job: u32,
     (tree, present): (&Tree, &Listing),
     user: &Account,
-) -> Result<Option<String>> {
+) -> Result<Option<(String, Vec<PathBuf>)>> {
     let files = present.iter().filter(|it| matches!(it.1.form, Form::File(_) | Form::Link(_)));
     let files: Vec<PathBuf> = files.map(|it| it.0.clone()).collect();
     let entry = |path: &Path| (path.into(), Item { same_as: None, ..present[path].clone() });
@@ -218,7 +218,7 @@ pub(super) fn give(
         job,
         format!("`clusterctl files recover {id}` gets the files of its lost run"),
     );
-    Ok(Some(displaced::of_copy(node, &id, &files)))
+    Ok(Some((id, files)))
 }
 
 /// Recovers and expires in all stores, when the daemon has started and then from time to time.

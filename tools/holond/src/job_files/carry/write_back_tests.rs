@@ -135,14 +135,19 @@ impl Bench {
         all.into_iter().map(|it| it.id).collect()
     }
 
-    /// The content of a file in the latest of these.
-    fn kept(&self, name: &str) -> String {
-        let (user, id) = (self.record().account, self.kept_sets().pop().expect("kept"));
+    /// The content of some files in the latest of these that has them.
+    fn kept(&self, names: &str) -> String {
+        let user = self.record().account;
         let store = kept_store(&self.it.node, &user).expect("opened");
-        let into = self.top.path().join(sh(self.top.path(), "mktemp -d XXXXXX").trim());
-        let restored = rights::as_user(&user, || Ok(store.restore(&id, &into, &[], false)?));
-        assert!(restored.expect("restored").is_complete());
-        sh(&into, &format!("cat {name}"))
+        let restore = |id: &String| {
+            let into = self.top.path().join(sh(self.top.path(), "mktemp -d XXXXXX").trim());
+            let restored = rights::as_user(&user, || Ok(store.restore(id, &into, &[], false)?));
+            assert!(restored.expect("restored").is_complete());
+            into
+        };
+        let has_all = |into: &PathBuf| names.split(' ').all(|name| into.join(name).exists());
+        let into = self.kept_sets().iter().rev().map(restore).find(has_all).expect("kept");
+        sh(&into, &format!("cat {names}"))
     }
 
     /// Stages the copy for the original, in the calling thread.

@@ -99,7 +99,7 @@ impl Bench {
     /// Checks that the job's record has these words, and names the latest entry of the store.
     fn assert_told(&self, words: &str) {
         let (note, id) = (self.record().results_note().expect("told"), self.kept_sets().pop());
-        let advice = format!("`clusterctl files recover {}`", id.expect("kept"));
+        let advice = format!("`clusterctl files recover {}", id.expect("kept"));
         assert!(note.contains(words) && note.contains(&advice), "{note}");
     }
 }
@@ -406,4 +406,18 @@ fn files_with_one_number_in_two_subvolumes_are_edited_in_place() {
     sh(&bench.copy, "echo 2 >>b/log");
     assert_eq!((bench.end(), bench.files()), (None, "a/log:1 b/log:1 b/log:2".into()));
     assert_eq!(bench.inode("b/log"), inode);
+}
+
+#[test]
+fn a_file_that_the_lost_run_has_damaged_or_removed_is_kept_intact() {
+    holon_simkit::needs_root!();
+    let bench = Bench::new(false, "mkdir in; echo 1 | tee cut in/gone same");
+    let reader = bench.checkpoint(|_| ());
+    sh(&bench.original, ": >cut; rm in/gone");
+    assert!(bench.roll_back(&reader, None));
+    assert_eq!(bench.end(), None);
+    assert_eq!(bench.files(), "same:1");
+    bench.expire_all();
+    assert_eq!(bench.kept("cut in/gone"), "1\n1\n");
+    bench.assert_told("other versions of 2 files (cut, in/gone)");
 }
