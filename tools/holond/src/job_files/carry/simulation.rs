@@ -25,7 +25,7 @@ use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use trial::{Trial, BLOWS};
 use world::{Blow, Rig};
 
-const QUICK_SEEDS: u64 = 250;
+const QUICK_SEEDS: u64 = 500;
 /// One seed in so many is repeated with a fault at each of its calls.
 const SWEPT_ONE_IN: u64 = 1000;
 /// The directory for the disks. It is set in the process that simulates.
@@ -158,7 +158,6 @@ fn every_planted_bug_is_found() {
             let found = (0..2000).map(|seed| try_seed(rig, seed, None)).find(exposes);
             let found = found.unwrap_or_else(|| panic!("no seed finds {bug:?} by {promise:?}"));
             println!("{bug:?}: {found}");
-            let _ = writeln!(std::io::stderr(), "TMP {bug:?} {}", found.seed);
             let again = try_seed(rig, found.seed, None);
             assert_eq!((again.calls, &again.broken), (found.calls, &found.broken), "{again}");
             plant(None);

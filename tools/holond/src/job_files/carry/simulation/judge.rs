@@ -118,7 +118,10 @@ impl Judge {
         world.cases.insert("conflict");
         // Without its events, what a lost run has written looks like the work of another program.
         let is_unrecorded = world.has("dropped event") || !world.setting.has_record;
-        match world.setting.are_apart && !(is_unrecorded && world.has("lost run")) {
+        // So does what a later power cut makes of it.
+        let is_excused =
+            is_unrecorded && world.has("lost run") || world.has("leftovers lose power");
+        match world.setting.are_apart && !is_excused {
             true => Err((Promise::NoConflict, job.results_note().unwrap_or_default())),
             false => Ok(()),
         }

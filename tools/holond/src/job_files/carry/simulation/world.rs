@@ -433,6 +433,7 @@ impl<'a> World<'a> {
         if slot == 0 {
             self.programs.close(Who::User);
             self.record.has_gap = true;
+            self.cases.extend(self.has("lost run").then_some("leftovers lose power"));
         }
         self.lose_cache(slot);
         self.is_down[slot as usize] = true;
