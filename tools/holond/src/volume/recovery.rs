@@ -152,22 +152,23 @@ pub(super) fn accept(cluster: &Arc<Cluster>, name: &str, may_be_older: bool) -> 
         ensure!(is_whole, "its copy was catching up, and is unusable; restore a backup");
         named.propose(cluster, Action::Accept { revision: volume.revision, node, is_older })?;
         stamp::forget_verdict(named);
-        named.note(cluster, EventKind::VolumeDegraded, resource.peer);
-        // DRBD records that this copy is up to date and the other one is not.
-        resource.setup(&["primary", "--force"])?;
-        if is_older {
-            // Without a later stamp, the copy that was given up would pass for its replacement.
-            if let Err(error) = repair::stamp_once(cluster, &catalog::find(cluster, name)?) {
-                log::warn!("volume {name} has no stamp until a service mounts it: {error:#}");
-            }
-        }
-        resource.demote()?;
         if volume.is_in_repair {
             // `Accept` has ended it, but an image may be half written. No service can take the
             // volume during this turn.
             let epoch = catalog::latest(cluster, name)?.volume.epoch;
             named.propose(cluster, Action::Open { epoch, node, is_repair: true })?;
         }
+        named.note(cluster, EventKind::VolumeDegraded, resource.peer);
+        // DRBD records that this copy is up to date and the other one is not.
+        resource.setup(&["primary", "--force"])?;
+        // A repair waives the stamps, and its image must not be mounted.
+        if is_older && !volume.is_in_repair {
+            // Without a later stamp, the copy that was given up would pass for its replacement.
+            if let Err(error) = repair::stamp_once(cluster, &catalog::find(cluster, name)?) {
+                log::warn!("volume {name} has no stamp until a service mounts it: {error:#}");
+            }
+        }
+        resource.demote()?;
         Ok(is_older)
     })
 }
