@@ -245,6 +245,11 @@ impl Baseline {
         self.is_assumed || self.epoch.is_some_and(|it| it.is_restored && !it.undoes_nothing)
     }
 
+    /// Whether the job may have changed the original since, so that a difference may be damage.
+    pub(super) fn is_uncertain(&self) -> bool {
+        self.is_assumed || self.epoch.is_some_and(|it| it.is_restored)
+    }
+
     /// See [`Known::fingerprint`].
     pub(super) fn is_torn(&self, path: &Path) -> bool {
         self.entries.get(path).is_some_and(|it| it.fingerprint.is_none())

@@ -97,11 +97,11 @@ request!(SetBaseline => ());
 pub(super) struct GetChanges(pub(super) JobRecord, pub(super) usize);
 request!(GetChanges => Option<String>);
 
-/// Asks which entries the last pass would leave different from the copy, although a lost run may be
-/// their author.
+/// Asks which files the last pass has found [at risk](super::leftovers). The reply is `None` if no
+/// pass can find any.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct ListDoubtful(pub(super) Id);
-request!(ListDoubtful => Vec<Arg>);
+pub(super) struct ListAtRisk(pub(super) Id);
+request!(ListAtRisk => Option<Vec<Arg>>);
 
 enum Target {
     /// With the path of the copy.
@@ -117,6 +117,8 @@ struct Destination {
     listing: Listing,
     is_exact: bool,
     is_asked: bool,
+    /// Whether the sender keeps the files that are at risk, which release 0.3.0 does not.
+    keeps_leftovers: bool,
     /// Set if a portable job is arriving, which can have a private copy after a conflict.
     fallback: Option<(u32, u32, usize)>,
 }
@@ -178,17 +180,11 @@ pub(super) fn register(handle: &Arc<JobFiles>) {
         }
         Ok(())
     });
-    handlers.add(handle, |it, ListDoubtful(id), _| {
+    handlers.add(handle, |it, ListAtRisk(id), _| {
         // If the destination has gone, the next pass fails.
         let found =
             it.carried.destinations.entries.lock().get(&id).map(|it| it.destination.clone());
-        let locked = found.as_ref().map(|it| it.lock());
-        Ok(match locked.as_deref() {
-            Some(Some(Destination { target: Target::Original(original), .. })) => {
-                original.doubtful.iter().map(|it| it.as_os_str().into()).collect()
-            }
-            _ => Vec::new(),
-        })
+        Ok(found.and_then(|it| it.lock().as_mut()?.list_at_risk()))
     });
     handlers.add(handle, |it, GetChanges(record, index), _| {
         let place = |carried: &Carried| Place::at(&it.node, &record, carried.path());
@@ -237,8 +233,16 @@ fn open(it: &JobFiles, request: OpenDirectory, from: u32) -> Result<Id> {
     let (encoded, listing) = Default::default();
     let is_portable = purpose == Purpose::Arrival && record.files_at(it.node.own()).is_portable();
     let fallback = is_portable.then_some((job, record.restarts(), index));
-    let destination =
-        Destination { target, purpose, encoded, listing, is_exact: false, is_asked, fallback };
+    let destination = Destination {
+        target,
+        purpose,
+        encoded,
+        listing,
+        is_exact: false,
+        is_asked,
+        keeps_leftovers: false,
+        fallback,
+    };
     let destination = Arc::new(Mutex::new(Some(destination)));
     let id = (it.node.life, table.last.fetch_add(1, Ordering::Relaxed));
     let index = (!is_fetch).then_some(index);
@@ -305,6 +309,12 @@ fn copy(it: &JobFiles, id: Id, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
 }
 
 impl Destination {
+    fn list_at_risk(&mut self) -> Option<Vec<Arg>> {
+        self.keeps_leftovers = true;
+        let Target::Original(original) = &self.target else { return None };
+        Some(original.at_risk()?.iter().map(|it| it.as_os_str().into()).collect())
+    }
+
     fn apply(&mut self, it: &JobFiles, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
         match step {
             Step::List => {
@@ -367,7 +377,17 @@ impl Destination {
         };
         match &mut self.target {
             Target::Copy(mirror, _) => mirror.begin(listing, self.is_exact),
-            Target::Original(original) => original.begin(listing, sequel),
+            Target::Original(original) => {
+                original.begin(listing, sequel)?;
+                match original.at_risk().filter(|_| !self.keeps_leftovers) {
+                    Some([first, ..]) => {
+                        let why = "may be damaged, and the job's node would not keep its intact \
+                                   version; upgrade that node";
+                        bail!(Conflict(original.tree.place.join(first), why.into()))
+                    }
+                    _ => Ok(()),
+                }
+            }
             Target::Fetch(fetch) => fetch.begin(listing),
         }
     }

@@ -150,7 +150,7 @@ pub(super) fn of_copy(node: &Node, id: &str, files: &[PathBuf]) -> String {
 /// The same for those that a merge leaves alone in the original.
 pub(super) fn of_leftovers(node: &Node, id: &str, files: &[PathBuf]) -> String {
     let files = count(files) + &names(files, NAMES_MAX);
-    format!("the restored run had other versions of {files}; {}", way_back(node, id))
+    format!("the job had other versions of {files}; {}", way_back(node, id))
 }
 
 fn way_back(node: &Node, id: &str) -> String {

@@ -82,9 +82,12 @@ impl<'a> Feed<'a> {
         }
         let OpenDirectory { record, index, purpose, .. } = request;
         let is_merged = matches!(purpose, Purpose::Arrival | Purpose::WriteBack);
-        let unkept = (is_merged && leftovers::are_possible(record, *index, to))
-            .then(|| (record.clone(), *index));
-        Ok(Self { it, to, id, tree, scanner: Scanner::default(), unkept, sent: Listing::new() })
+        let (scanner, sent) = Default::default();
+        let mut this = Self { it, to, id, tree, scanner, unkept: None, sent };
+        if is_merged && record.carried[*index].node == Some(to) {
+            this.unkept = leftovers::ask(it, to, id)?.map(|_| (record.clone(), *index));
+        }
+        Ok(this)
     }
 
     /// Brings the receiver up to date. `progress` gets the size of each batch.

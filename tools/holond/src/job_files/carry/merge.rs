@@ -194,6 +194,21 @@ impl Sides<'_> {
         all
     }
 
+    /// The files of the copy that are not written, although the original's may be damaged. If the
+    /// baseline `is_uncertain`, no finding about the author of a difference is trusted.
+    pub(super) fn at_risk(&self, merged: &Merged, is_uncertain: bool) -> Vec<PathBuf> {
+        let is_at_risk = |(path, ours): &(&PathBuf, &Item)| {
+            let theirs = self.original.get(*path);
+            let differs = theirs.map(Item::fingerprint) != Some(ours.fingerprint());
+            matches!(ours.form, Form::File(_) | Form::Link(_))
+                && !merged.changed.contains(*path)
+                && !(self.is_volatile && theirs.is_none())
+                && (is_uncertain && differs
+                    || theirs.is_some_and(|it| self.baseline.is_unsynced(path, it)))
+        };
+        self.copy.iter().filter(is_at_risk).map(|it| it.0.clone()).collect()
+    }
+
     /// Dates the results before the files that others have changed meanwhile, so that `make` builds
     /// them again. Each of those may be an input, because access times do not show every read.
     /// Returns them, unless there are no results.

@@ -59,7 +59,9 @@ pub(super) struct Original {
     pub(super) update: Update,
     intent: Intent,
     /// See [`Merged::doubtful`].
-    pub(super) doubtful: Vec<PathBuf>,
+    doubtful: Vec<PathBuf>,
+    /// The result of [`Sides::at_risk`].
+    at_risk: Vec<PathBuf>,
     /// The result of [`Sides::outdate`].
     inputs: Vec<PathBuf>,
     /// The files that a rollback creates again.
@@ -130,6 +132,7 @@ impl Original {
             update: Update::new(&it.node, &record.account, origin)?,
             intent: Intent::new(),
             doubtful: Vec::new(),
+            at_risk: Vec::new(),
             inputs: Vec::new(),
             revived: Vec::new(),
             applied: None,
@@ -319,6 +322,7 @@ impl Original {
         let intended = |path: &PathBuf| (path.as_os_str().into(), copy.get(path).map(Known::of));
         self.intent = merged.changed.iter().map(intended).collect();
         self.doubtful.clone_from(&merged.doubtful);
+        self.at_risk = sides.at_risk(&merged, self.baseline.is_uncertain());
         let present = Present {
             listing: &original,
             is_torn: &|path| {
@@ -329,6 +333,12 @@ impl Original {
             trusts_numbers: !self.is_rollback && self.record.restarts() <= self.record.moves,
         };
         self.update.begin(&present, &merged)
+    }
+
+    /// The files that the last pass has found [at risk](super::leftovers), if there can be any.
+    pub(super) fn at_risk(&self) -> Option<&[PathBuf]> {
+        (self.baseline.is_uncertain() || !self.baseline.unsynced.is_empty())
+            .then_some(&self.at_risk)
     }
 
     /// Ends the last pass. Its changes are then durable.

@@ -47,10 +47,15 @@ pub(super) fn sync(it: &JobFiles, record: &JobRecord, index: usize) -> Result<()
     }
     // The failed sync may have taken the error of the baseline's own pages.
     if synced.is_err() || File::open(place.baseline()).and_then(|it| it.sync_all()).is_err() {
+        let store = || {
+            let Some(mut baseline) = Baseline::load(&place)? else { return Ok(()) };
+            // Later, a new link or owner would hide a file behind a new ctime.
+            let tree = original::tree(record, index);
+            let marked = tree.and_then(|tree| mark(&mut baseline, &place, (record, &tree)));
+            baseline.store(&place).and(marked)
+        };
         // Without it, the state that is found later serves as the baseline.
-        if let Err(error) =
-            Baseline::load(&place).and_then(|it| it.map_or(Ok(()), |it| it.store(&place)))
-        {
+        if let Err(error) = store() {
             log::warn!("job {}: {error:#}", record.job);
         }
     }

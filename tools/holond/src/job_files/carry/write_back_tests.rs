@@ -135,7 +135,7 @@ impl Bench {
         all.into_iter().map(|it| it.id).collect()
     }
 
-    /// The content of some files in the latest of these that has them.
+    /// The content of some files in the latest of these that has the first.
     fn kept(&self, names: &str) -> String {
         let user = self.record().account;
         let store = kept_store(&self.it.node, &user).expect("opened");
@@ -145,8 +145,9 @@ impl Bench {
             assert!(restored.expect("restored").is_complete());
             into
         };
-        let has_all = |into: &PathBuf| names.split(' ').all(|name| into.join(name).exists());
-        let into = self.kept_sets().iter().rev().map(restore).find(has_all).expect("kept");
+        let first = names.split(' ').next().expect("a name");
+        let has_first = |into: &PathBuf| !sh(into, &format!("ls -d {first} 2>&-; :")).is_empty();
+        let into = self.kept_sets().iter().rev().map(restore).find(has_first).expect("kept");
         sh(&into, &format!("cat {names}"))
     }
 

@@ -118,8 +118,9 @@ fn what_a_failed_sync_has_lost_is_written_again() {
         sh(&bench.original, "echo old >notes; sync notes");
         bench.while_full(|| drop(sh(&bench.original, WRITE)));
         bench.leave_and_sync();
-        sh(&bench.original, "echo mine >>notes");
+        sh(&bench.original, "echo mine >>notes; ln result link; rm link");
         assert_eq!(bench.end(), None);
+        assert_eq!(bench.kept("notes"), "old\n");
         assert!(bench.has_result_after_remount());
         assert_eq!(sh(&bench.original, "cat notes"), "old\nmine\n");
     });

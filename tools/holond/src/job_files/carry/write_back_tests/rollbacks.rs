@@ -5,6 +5,8 @@ use super::*;
 use crate::host::cgroup::Instance;
 use crate::job::writes::tests::Init;
 use crate::job_files::carry::baseline::{Epoch, Known};
+use crate::job_files::carry::destination::{Changes, CopyDirectory, OpenDirectory, Step};
+use crate::rpc::ACTION_TIME;
 use holon_filetree::Retention;
 use holon_simkit::privileges::skip;
 
@@ -415,9 +417,31 @@ fn a_file_that_the_lost_run_has_damaged_or_removed_is_kept_intact() {
     let reader = bench.checkpoint(|_| ());
     sh(&bench.original, ": >cut; rm in/gone");
     assert!(bench.roll_back(&reader, None));
+    // This makes the damage look like another program's.
+    pass_time();
+    sh(&bench.original, "chmod g+w cut");
     assert_eq!(bench.end(), None);
     assert_eq!(bench.files(), "same:1");
     bench.expire_all();
     assert_eq!(bench.kept("cut in/gone"), "1\n1\n");
     bench.assert_told("other versions of 2 files (cut, in/gone)");
+}
+
+#[test]
+fn a_sender_that_would_delete_an_intact_version_is_refused() {
+    holon_simkit::needs_root!();
+    let bench = Bench::new(false, "echo 1 >cut");
+    let reader = bench.checkpoint(|_| ());
+    sh(&bench.original, ": >cut");
+    assert!(bench.roll_back(&reader, None));
+    let (cluster, record) = (&bench.it.cluster, bench.record());
+    let tree = copy_tree(&bench.it, &record, 0).expect("there");
+    let listing = Scanner::default().scan(&tree, Scan::COPY, &mut Chunks::of).expect("scanned");
+    let changes = listing.into_iter().map(|(path, it)| (path.as_os_str().into(), Some(it)));
+    let blob = serde_json::to_vec(&Changes::from_iter(changes)).expect("encoded");
+    let open = OpenDirectory { record, index: 0, purpose: Purpose::WriteBack, is_asked: false };
+    let id = cluster.call(0, &open, ACTION_TIME).expect("opened");
+    let begin = CopyDirectory(id, Step::Begin { is_exact: true, in_use: Vec::new() });
+    let refusal = cluster.call_with_blob(0, &begin, &blob, ACTION_TIME).expect_err("refused");
+    assert!(refusal.to_string().contains("upgrade that node"), "{refusal}");
 }
