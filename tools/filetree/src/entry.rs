@@ -75,7 +75,17 @@ pub(crate) struct Entry<F: Fs> {
     pub(crate) id: String,
     pub(crate) directory: Tree<F>,
     store: Tree<F>,
-    _lock: Arc<F::Handle>,
+    _lock: Lock<F>,
+}
+
+/// A process that another thread is starting has the descriptor until its `exec`. If only closing
+/// that ended the lock, a recovery could take an interrupted transaction for a running one.
+struct Lock<F: Fs>(F, Arc<F::Handle>);
+
+impl<F: Fs> Drop for Lock<F> {
+    fn drop(&mut self) {
+        self.0.unlock(&self.1);
+    }
 }
 
 impl<F: Fs> Entry<F> {
@@ -109,7 +119,8 @@ impl<F: Fs> Entry<F> {
         let identity = store.fs.stat(&lock)?.identity;
         let is_ours = store.fs.try_lock(&lock)?
             && directory.stat(LOCK)?.is_some_and(|it| it.identity == identity);
-        Ok(is_ours.then(|| Self { id: id.into(), directory, store: store.clone(), _lock: lock }))
+        let _lock = Lock(store.fs.clone(), lock);
+        Ok(is_ours.then(|| Self { id: id.into(), directory, store: store.clone(), _lock }))
     }
 
     pub(crate) fn read<T: Codec>(&self, name: &str) -> Result<Option<T>> {
@@ -243,4 +254,23 @@ impl<F: Fs> Version<F> {
 pub(crate) fn size_of<F: Fs>(versions: &[Version<F>]) -> (u64, u64) {
     let inodes: HashMap<_, _> = versions.iter().map(|it| (it.inode(), it.stat.space)).collect();
     (versions.len() as u64, inodes.into_values().fold(0, u64::saturating_add))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fs::Real;
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_an_entry_locked() -> Result<()> {
+        let top = tempfile::tempdir()?;
+        std::fs::create_dir(top.path().join("1"))?;
+        let store = Tree::at(&Real::current(), top.path())?;
+        let entry = Entry::lock(&store, "1")?.expect("free");
+        let _inherited = entry._lock.1.try_clone()?;
+        assert!(Entry::lock(&store, "1")?.is_none());
+        drop(entry);
+        assert!(Entry::lock(&store, "1")?.is_some());
+        Ok(())
+    }
 }

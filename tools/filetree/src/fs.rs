@@ -245,6 +245,8 @@ pub trait Fs: Clone {
     fn sync_volume(&self, handle: &Self::Handle) -> Result<()>;
     /// Takes an exclusive `flock` until the handle is dropped. Returns false if another has it.
     fn try_lock(&self, file: &Self::Handle) -> Result<bool>;
+    /// Ends that lock, even if a new process still has the handle.
+    fn unlock(&self, _file: &Self::Handle) {}
 
     /// The user with whose rights the calling thread accesses files.
     fn uid(&self) -> u32;

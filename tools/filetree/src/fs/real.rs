@@ -305,6 +305,10 @@ impl Fs for Real {
         }
     }
 
+    fn unlock(&self, file: &File) {
+        let _ = fs::flock(file, fs::FlockOperation::Unlock);
+    }
+
     fn uid(&self) -> u32 {
         self.uid
     }
