@@ -138,7 +138,7 @@ impl Cache {
         }
         let is_hit = |it: &&mut Unsynced| it.inode == (device, number.unwrap_or(it.inode.1));
         let all = self.0.iter_mut().filter(is_hit);
-        all.fold(false, |any, it| std::mem::take(&mut it.is_dirty) || any)
+        all.map(|it| usize::from(std::mem::take(&mut it.is_dirty))).sum::<usize>() > 0
     }
 
     /// Follows a daemon's call on one of these `devices`, and makes it fail with `error`.

@@ -373,7 +373,7 @@ impl Nodes {
             change(it, |now| {
                 now.checkpoints.last = Some(Stored { number, taken, ..Stored::default() })
             })?;
-            Ok(Reader::open(file, None, &|_, _| ())?)
+            Reader::open(file, None, &|_, _| ())
         })
     }
 

@@ -200,7 +200,10 @@ impl<'a> Trial<'a> {
     fn tick(&mut self) {
         self.world.rig.nodes.exchange();
         let fault = self.fault(40);
-        self.world.perform(("tick", fault), |nodes| Ok(nodes.tick()));
+        self.world.perform(("tick", fault), |nodes| {
+            nodes.tick();
+            Ok(())
+        });
         self.world.rig.nodes.exchange();
     }
 
