@@ -95,9 +95,8 @@ pub enum Command {
     /// Without --detach, clusterctl forwards input, output and signals, and exits with the
     /// command's exit status.
     ///
-    /// With --file, --restart always or --restart on-failure, the job is a service. It is detached
-    /// and portable, and runs until `clusterctl job kill`. Running it again under the same name
-    /// replaces all of its settings. See also `clusterctl service`.
+    /// To keep a server running, use `clusterctl service apply`.
+    #[command(mut_args = run::hide_if_for_services)]
     Run(Box<RunArgs>),
     /// Start your shell as a balanced job, so that all commands in it can use the cluster
     ///
@@ -247,6 +246,7 @@ pub enum Command {
     /// Manage the ssh keys with which other machines borrow, lend or store
     Key(key::KeyArgs),
     /// Serve a client outside the cluster on stdin and stdout; sshd runs this
+    #[command(hide = true)]
     Serve(key::Grant),
     /// The commands that form a cluster.
     #[command(flatten)]

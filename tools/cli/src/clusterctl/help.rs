@@ -26,7 +26,7 @@ Work with machines outside it:
   lend, store              Run a cluster's jobs here; keep checkpoints elsewhere
 
 A job is given by its number or name, and a process as JOB.PID (3.17, sim.17).
-See `clusterctl COMMAND -h`, and `clusterctl help` for all commands.
+See `clusterctl COMMAND -h`, and `clusterctl help` for more commands.
 ";
 
 const RUN: &str = "\
@@ -47,11 +47,9 @@ Let it survive maintenance and failures:
   --addr ADDRESS/PREFIX    Give it an IP address that moves with it
   --restart exec           After a node failure, run it again from the start
   --checkpoint-every TIME  Or continue from a checkpoint; implies --portable
-Keep it running as a service:
-  --restart always         Start it again whenever it exits
-  -f, --file FILE          Take its settings from FILE
 
-See `clusterctl run --help` for all options.
+See `clusterctl run --help` for more options, and `clusterctl service` to keep
+a server running.
 ";
 
 /// Parses a command line, whose first word is the program's name.
@@ -96,20 +94,41 @@ mod tests {
     #[test]
     fn only_rare_commands_are_left_to_the_long_help() {
         let (root, long) = (command(), help("help"));
-        let mut all: Vec<_> = root.get_subcommands().map(|it| it.get_name()).collect();
+        let shown = root.get_subcommands().filter(|it| !it.is_hide_set());
+        let mut all: Vec<_> = shown.map(|it| it.get_name()).collect();
         assert!(all.iter().all(|it| long.contains(&format!("\n  {it} "))), "{long}");
         assert!(long.contains("Exit status:"), "{long}");
         assert!(listed(COMMANDS).iter().all(|it| all.contains(it)));
         all.retain(|it| !listed(COMMANDS).contains(it));
-        assert_eq!(all, ["mem", "blast", "serve", "upgrade", "version"]);
+        assert_eq!(all, ["mem", "blast", "version"]);
     }
 
     #[test]
-    fn the_long_help_of_run_has_all_options() {
+    fn the_long_help_of_run_has_at_most_24_options() {
         for long in ["run --help", "help run"].map(help) {
-            for option in listed(RUN).into_iter().chain(["--tandem", "--health-cmd"]) {
+            for option in listed(RUN).into_iter().chain(["--tandem"]) {
                 assert!(long.contains(&format!(" {option}")), "{option}");
             }
         }
+        let root = command();
+        let own = root.find_subcommand("run").expect("there").get_arguments();
+        assert!(own.filter(|it| !it.is_positional() && !it.is_hide_set()).count() <= 24);
+    }
+
+    #[test]
+    fn rare_spellings_work_but_are_not_in_the_help() {
+        for (page, word, line) in [
+            ("run --help", " --health-cmd ", "run --restart always --health-cmd true x"),
+            ("run --help", " --file ", "run --file db.toml"),
+            ("store --help", "\n  put ", "store put sim.ckpt vault"),
+            ("store --help", "\n  get ", "store get sim vault sim.ckpt"),
+            ("job fetch --help", " --discard", "job fetch --discard 3"),
+            ("help", "\n  upgrade ", "upgrade finish"),
+            ("help", "\n  serve ", "serve"),
+        ] {
+            assert!(!help(page).contains(word), "{page} has {word}");
+            assert!(parse(line).is_ok(), "{line}");
+        }
+        assert!(help("service apply --help").contains(" --health-cmd "));
     }
 }

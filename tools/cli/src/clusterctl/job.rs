@@ -79,7 +79,7 @@ pub enum JobCommand {
         /// A new or empty directory [default: job-NUMBER]
         dir: Option<PathBuf>,
         /// Delete the results instead
-        #[arg(long, conflicts_with = "dir")]
+        #[arg(long, conflicts_with = "dir", hide = true)]
         discard: bool,
     },
     /// Move a job's home, with its processes, the files that it uses and its log

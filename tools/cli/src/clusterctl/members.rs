@@ -51,7 +51,7 @@ pub enum MembersCommand {
     #[command(subcommand)]
     Token(TokenCommand),
     /// Complete an upgrade of Holon
-    #[command(subcommand)]
+    #[command(subcommand, hide = true)]
     Upgrade(UpgradeCommand),
 }
 

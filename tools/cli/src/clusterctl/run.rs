@@ -3,7 +3,7 @@
 use super::service::ServiceArgs;
 use super::values::{cpu_percent, memory_bytes, period_ms, sample_ms, variable_or_name};
 use super::TRACE_INTERVAL;
-use clap::{ArgAction, Args, ValueEnum};
+use clap::{Arg, ArgAction, Args, ValueEnum};
 use holon_api::id::job_name;
 use holon_api::options::{self, RunOption};
 use holon_api::request::Restart;
@@ -13,6 +13,7 @@ use std::path::PathBuf;
 
 const PLACEMENT: &str = "Placement and limits";
 const MOVING: &str = "Maintenance and failures";
+const FOR_SERVICES: &str = "Services";
 
 /// The arguments of `run`.
 #[derive(Args, Clone, Debug, Default)]
@@ -41,11 +42,13 @@ pub struct RunArgs {
     #[arg(short, long, action = ArgAction::SetTrue)]
     pub tty: bool,
     /// Write a timeline of the job to FILE from its start, as `clusterctl job trace` does
+    ///
+    /// --trace-interval TIME sets the time between its samples.
     #[arg(long, value_name = "FILE")]
     pub trace: Option<PathBuf>,
     /// The time between the samples of --trace, from 2ms to 10s
     #[arg(long, value_name = "TIME", default_value = TRACE_INTERVAL, value_parser = sample_ms)]
-    #[arg(requires = "trace")]
+    #[arg(requires = "trace", hide = true)]
     pub trace_interval: u64,
     /// Use NODE as the job's home instead of this node
     #[arg(long, value_name = "NODE", help_heading = PLACEMENT)]
@@ -98,7 +101,7 @@ pub struct RunArgs {
     /// network failure. Connections between its own processes are always kept.
     #[arg(long, help_heading = MOVING)]
     pub reset_connections: bool,
-    /// When to start the job again [default: never, or always with --file]
+    /// When to start the job again [default: never]
     #[arg(long, value_enum, help_heading = MOVING)]
     pub restart: Option<RestartArg>,
     /// Keep the command's exit status although the job has lost another process with a node
@@ -129,8 +132,16 @@ pub struct RunArgs {
     #[arg(required_unless_present = "file", trailing_var_arg = true, value_name = "CMD")]
     pub command: Vec<OsString>,
     /// The options of a service.
-    #[command(flatten, next_help_heading = "Services")]
+    #[command(flatten, next_help_heading = FOR_SERVICES)]
     pub service: ServiceArgs,
+}
+
+/// `service apply` has the same options, so `run` accepts them without showing them in its help.
+pub(super) fn hide_if_for_services(option: Arg) -> Arg {
+    match option.get_help_heading() {
+        Some(FOR_SERVICES) => option.hide(true),
+        _ => option,
+    }
 }
 
 impl RunArgs {

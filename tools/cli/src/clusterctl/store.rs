@@ -48,6 +48,7 @@ pub enum StoreCommand {
         options: RestoreOptions,
     },
     /// Encrypt and store a file from `checkpoint --to`
+    #[command(hide = true)]
     Put {
         /// The checkpoint file
         file: PathBuf,
@@ -59,6 +60,7 @@ pub enum StoreCommand {
         copy: Option<String>,
     },
     /// Fetch and verify a copy, and write it to a checkpoint file
+    #[command(hide = true)]
     Get {
         /// The name of the copy
         #[arg(value_name = "NAME", value_parser = name)]

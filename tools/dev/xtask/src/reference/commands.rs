@@ -1,4 +1,5 @@
-//! Builds a one-line synopsis of each command from its argument parser.
+//! Builds a one-line synopsis of each command from its argument parser. It includes the commands
+//! and options that the help leaves out.
 
 use clap::{Arg, Command};
 
@@ -11,8 +12,7 @@ pub(super) fn of(mut command: Command) -> Vec<[String; 2]> {
 }
 
 fn add(command: &Command, rows: &mut Vec<[String; 2]>) {
-    let below = command.get_subcommands().filter(|below| !below.is_hide_set());
-    let below: Vec<_> = below.filter(|below| below.get_name() != "help").collect();
+    let below: Vec<_> = command.get_subcommands().filter(|it| it.get_name() != "help").collect();
     if below.is_empty() || !command.is_subcommand_required_set() {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
         rows.push([format!("`{}`", line(command)), about]);
@@ -22,11 +22,8 @@ fn add(command: &Command, rows: &mut Vec<[String; 2]>) {
 
 fn line(command: &Command) -> String {
     let mut line = command.get_bin_name().unwrap_or_else(|| command.get_name()).to_string();
-    let own = |arg: &&Arg| {
-        !arg.is_hide_set()
-            && !arg.is_global_set()
-            && !["help", "version"].contains(&arg.get_id().as_str())
-    };
+    let own =
+        |arg: &&Arg| !arg.is_global_set() && !["help", "version"].contains(&arg.get_id().as_str());
     let (positionals, options): (Vec<_>, Vec<_>) =
         command.get_arguments().filter(own).partition(|arg| arg.is_positional());
     for arg in options.into_iter().chain(positionals) {

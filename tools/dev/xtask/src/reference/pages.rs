@@ -27,15 +27,15 @@ const COMMANDS: &str = "\
 ## clusterctl
 
 These commands work on any node; [security](security.md) describes who may use them.
-Each accepts `--help`, and `-o json` for output that scripts can parse. `clusterctl help` lists
-them all, and `undrain` is another name for `uncordon`.
+Each accepts `--help`, and `-o json` for output that scripts can parse. The help leaves out a few
+rare spellings, and `undrain` is another name for `uncordon`.
 ";
 
 const COMBINATIONS: &str = "\
 ## Combinations of the options of run
 
 A *service* is a job with `--file`, `--restart always` or `--restart on-failure`. Only it accepts
-the options under \"Services\" in `clusterctl run --help`. An exclusion also applies to the options
+the options from `--weight` to `--no-wait` above. An exclusion also applies to the options
 that imply one of its two, but those of `--balance` and `--via` do not apply to a service.
 A refused combination gives status 2 or 125.
 ";
