@@ -21,7 +21,7 @@ use holon_api::arg::Arg;
 use holon_api::{ApiError, Code};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -117,8 +117,8 @@ struct Destination {
     listing: Listing,
     is_exact: bool,
     is_asked: bool,
-    /// Whether the sender keeps the files that are at risk, which release 0.3.0 does not.
-    keeps_leftovers: bool,
+    /// The files at risk of which the sender knows, and which it keeps. Release 0.3.0 never asks.
+    kept: Option<HashSet<PathBuf>>,
     /// Set if a portable job is arriving, which can have a private copy after a conflict.
     fallback: Option<(u32, u32, usize)>,
 }
@@ -240,7 +240,7 @@ fn open(it: &JobFiles, request: OpenDirectory, from: u32) -> Result<Id> {
         listing,
         is_exact: false,
         is_asked,
-        keeps_leftovers: false,
+        kept: None,
         fallback,
     };
     let destination = Arc::new(Mutex::new(Some(destination)));
@@ -310,9 +310,10 @@ fn copy(it: &JobFiles, id: Id, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
 
 impl Destination {
     fn list_at_risk(&mut self) -> Option<Vec<Arg>> {
-        self.keeps_leftovers = true;
         let Target::Original(original) = &self.target else { return None };
-        Some(original.at_risk()?.iter().map(|it| it.as_os_str().into()).collect())
+        let at_risk = original.at_risk()?;
+        self.kept = Some(at_risk.iter().cloned().collect());
+        Some(at_risk.iter().map(|it| it.as_os_str().into()).collect())
     }
 
     fn apply(&mut self, it: &JobFiles, step: Step, blob: &[u8]) -> Result<Vec<Need>> {
@@ -379,14 +380,17 @@ impl Destination {
             Target::Copy(mirror, _) => mirror.begin(listing, self.is_exact),
             Target::Original(original) => {
                 original.begin(listing, sequel)?;
-                match original.at_risk().filter(|_| !self.keeps_leftovers) {
-                    Some([first, ..]) => {
-                        let why = "may be damaged, and the job's node would not keep its intact \
-                                   version; upgrade that node";
-                        bail!(Conflict(original.tree.place.join(first), why.into()))
-                    }
-                    _ => Ok(()),
-                }
+                let is_kept = |path: &&PathBuf| self.kept.iter().any(|it| it.contains(*path));
+                let unkept = original.at_risk().into_iter().flatten().find(|it| !is_kept(it));
+                let Some(path) = unkept.map(|it| original.tree.place.join(it)) else {
+                    return Ok(());
+                };
+                let why = "may be damaged, and the job's node would not keep its intact version; \
+                           upgrade that node";
+                ensure!(self.kept.is_some(), Conflict(path, why.into()));
+                // This is no conflict, because the next attempt keeps the job's version.
+                ensure!(!self.is_exact, "{} has changed during the copy", path.display());
+                Ok(())
             }
             Target::Fetch(fetch) => fetch.begin(listing),
         }

@@ -194,8 +194,8 @@ impl Sides<'_> {
         all
     }
 
-    /// The files of the copy that are not written, although the original's may be damaged. If the
-    /// baseline `is_uncertain`, no finding about the author of a difference is trusted.
+    /// The files of the copy that are not written, although the original's may be damaged. If it
+    /// `is_uncertain`, no finding about the author of a difference is trusted.
     pub(super) fn at_risk(&self, merged: &Merged, is_uncertain: bool) -> Vec<PathBuf> {
         let is_at_risk = |(path, ours): &(&PathBuf, &Item)| {
             let theirs = self.original.get(*path);

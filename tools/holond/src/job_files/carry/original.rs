@@ -51,6 +51,8 @@ pub(super) struct Original {
     place: Place,
     is_partial: bool,
     is_rollback: bool,
+    /// Whether a sync of the job's originals has failed, so that any of its files may be damaged.
+    has_failed_sync: bool,
     pub(super) tree: Tree,
     scanner: Scanner<Chunks>,
     baseline: Baseline,
@@ -119,10 +121,12 @@ impl Original {
         let label = if is_rollback { "rollback" } else { "write-back" };
         let origin = Origin { top: tree.place.clone(), job: Some(record.job), label: label.into() };
         replaced::recover(it, &record.account, Some(&tree.place))?;
+        let place = Place::of(&it.node, record, index);
         let mut this = Self {
             node: it.node.clone(),
             record: record.clone(),
-            place: Place::of(&it.node, record, index),
+            has_failed_sync: place.unsynced().try_exists()?,
+            place,
             is_partial: record.carried[index].is_partial,
             is_rollback,
             tree,
@@ -152,7 +156,7 @@ impl Original {
             intent.is_some().then(|| self.place.intent()),
         ];
         match (ancestor.filter(|it| it.supersedes(stored.as_ref())), stored) {
-            (Some(ancestor), _) => {
+            (Some(ancestor), stored) => {
                 let inquiry = Inquiry::new(it, &self.record, &ancestor, &self.tree)?;
                 // The scan asks several times, and must always get the same answer.
                 let answers = RefCell::new(HashMap::new());
@@ -163,6 +167,8 @@ impl Original {
                 let original =
                     scan(&mut self.scanner, &self.tree, Scan { takes: &takes, ..SHARED })?;
                 self.baseline = inquiry.baseline(&original);
+                // A later link or owner hides such a file from `unsynced::mark`.
+                self.baseline.unsynced = stored.map(|it| it.unsynced).unwrap_or_default();
             }
             (None, Some(stored)) => {
                 self.baseline = stored;
@@ -316,13 +322,19 @@ impl Original {
         // A later pass of a return may displace more than this one.
         let is_at_risk =
             |path: &PathBuf| matches!(sequel, Sequel::GoesOn(_)) || merged.changed.contains(path);
-        let is_doubtful = self.baseline.is_guess() || baseline.doubts.keys().any(is_at_risk);
+        // An edit that keeps the mtime passes for the damage of a failed sync.
+        let mut guesses = baseline.doubts.keys().chain(baseline.unsynced.keys());
+        let is_doubtful = self.baseline.is_guess() || guesses.any(is_at_risk);
         self.update.label(displaced::label(self.is_rollback, is_doubtful));
         self.check_safety(&original, &merged)?;
         let intended = |path: &PathBuf| (path.as_os_str().into(), copy.get(path).map(Known::of));
         self.intent = merged.changed.iter().map(intended).collect();
         self.doubtful.clone_from(&merged.doubtful);
-        self.at_risk = sides.at_risk(&merged, self.baseline.is_uncertain());
+        self.at_risk = sides.at_risk(&merged, self.may_be_damaged());
+        // A rollback in place leaves no copy, and the next checkpoint replaces the intact version.
+        if let ([path, ..], true) = (&self.at_risk[..], self.is_rollback && self.has_failed_sync) {
+            return Err(self.conflict(path, "may be damaged by a failed sync, and has changed"));
+        }
         let present = Present {
             listing: &original,
             is_torn: &|path| {
@@ -337,8 +349,11 @@ impl Original {
 
     /// The files that the last pass has found [at risk](super::leftovers), if there can be any.
     pub(super) fn at_risk(&self) -> Option<&[PathBuf]> {
-        (self.baseline.is_uncertain() || !self.baseline.unsynced.is_empty())
-            .then_some(&self.at_risk)
+        self.may_be_damaged().then_some(&self.at_risk)
+    }
+
+    fn may_be_damaged(&self) -> bool {
+        self.has_failed_sync || self.baseline.is_uncertain()
     }
 
     /// Ends the last pass. Its changes are then durable.

@@ -12,19 +12,20 @@ use crate::job::carried::mount;
 use crate::job::lifecycle::end::durable;
 use crate::job::witnesses;
 use crate::job::writes::{Author, Scope, Writes};
+use crate::job_files::carry::destination::Purpose;
 use crate::job_files::carry::displaced::AddReports;
+use crate::job_files::carry::feed::Feed;
 use crate::job_files::carry::fetch::ReleaseResults;
 use crate::job_files::carry::original::Sequel;
-use crate::job_files::carry::results::tick;
-use crate::job_files::carry::{kept_store, lost, moving};
+use crate::job_files::carry::results::{copy_tree, tick};
+use crate::job_files::carry::{lost, moving};
+use crate::job_files::copy::scan::Scan;
 use crate::rpc::ACTION_TIME;
 use holon_checkpoint_file::Reader;
-use holon_filetree::Retention;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 /// Set when a test is repeated in a mount namespace of its own.
 const IS_PRIVATE: &str = "HOLON_TEST_THIN";
@@ -270,10 +271,7 @@ fn the_copy_of_a_portable_job_that_restarts_in_its_original_is_kept() {
         }
         bench.hear(|it| (it.forge().restarts, it.carried[0].copy_on) = (1, None));
         assert!(!bench.copy.exists());
-        let store = kept_store(&bench.it.node, &bench.record().account).expect("opened");
-        let at_once = Retention { age: Duration::ZERO, bytes: 0, promised: Duration::ZERO };
-        let user = bench.record().account;
-        crate::host::rights::as_user(&user, || Ok(store.expire(&at_once)?)).expect("expired");
+        bench.expire_all();
         assert_eq!(bench.kept("result"), "done\n");
     }
 }
@@ -419,4 +417,79 @@ fn a_failed_sync_gives_no_right_to_replace_a_later_edit() {
     assert_eq!(bench.end(), None);
     assert_eq!(sh(&bench.original, "cat notes result"), "old\nmine\nold\n");
     assert_ne!(sh(&bench.original, "stat -c %i result"), inode);
+}
+
+/// A job that has left `result` in its original, where the sync has failed.
+fn after_failed_sync() -> Bench {
+    let bench = Bench::new(false, ":");
+    bench.hear(|it| it.started = crate::host::time::now_rfc3339());
+    sh(&bench.original, "echo old >result");
+    bench.leave(":");
+    bench.place().note_unsynced().expect("noted");
+    bench
+}
+
+#[test]
+fn the_jobs_version_is_kept_if_a_damaged_file_is_renamed_or_replaced() {
+    holon_simkit::needs_root!();
+    for edit in ["mv result old", "sed -i s/old/new/ result"] {
+        let bench = after_failed_sync();
+        sh(&bench.original, edit);
+        assert_eq!(bench.end(), None, "{edit}");
+        assert_eq!(bench.kept("result"), "old\n", "{edit}");
+    }
+}
+
+#[test]
+fn the_jobs_version_is_kept_if_a_damaged_file_changes_between_two_passes() {
+    holon_simkit::needs_root!();
+    let bench = after_failed_sync();
+    let record = bench.record();
+    let tree = copy_tree(&bench.it, &record, 0).expect("readable");
+    let mut feed = Feed::open(&bench.it, (&record, 0), tree, 0, Purpose::WriteBack).expect("open");
+    feed.pass(Scan { is_frozen: false, ..Scan::COPY }, Vec::new(), &|_| ()).expect("staged");
+    sh(&bench.original, "echo mine >>result");
+    assert!(feed.pass(Scan::COPY, Vec::new(), &|_| ()).is_err());
+    drop(feed);
+    assert_eq!(bench.end(), None);
+    assert_eq!(bench.kept("result"), "old\n");
+}
+
+#[test]
+fn an_edit_that_passes_for_damage_does_not_expire() {
+    holon_simkit::needs_root!();
+    let bench = after_failed_sync();
+    sh(&bench.original, "touch -r result ../time; echo new >result; touch -r ../time result");
+    bench.place().note_unsynced().expect("noted");
+    assert_eq!(bench.end(), None);
+    bench.expire_all();
+    assert_eq!(bench.kept("result"), "new\n");
+}
+
+#[test]
+fn a_rollback_gets_a_copy_if_a_damaged_file_has_been_edited() {
+    holon_simkit::needs_root!();
+    on_thin_device(|bench| {
+        let reader = bench.fail_at_end(":");
+        sh(&bench.original, "echo mine >>result");
+        assert!(bench.roll_back(&reader, Some(Writes::fixed(&[], Author::Other))));
+        assert_eq!(bench.end(), None);
+        assert_eq!(bench.kept("result").lines().last(), Some("1500000"));
+    });
+}
+
+#[test]
+fn a_restore_keeps_the_marks_of_a_failed_sync() {
+    holon_simkit::needs_root!();
+    on_thin_device(|bench| {
+        bench.begin_in_original();
+        bench.while_full(|| drop(sh(&bench.original, WRITE)));
+        let reader = bench.checkpoint(|_| ());
+        bench.leave_and_sync();
+        sh(&bench.original, "ln result link; rm link");
+        bench.hear(|it| it.carried[0].copy_on = None);
+        bench.roll_back(&reader, None);
+        assert_eq!(bench.end(), None);
+        assert!(bench.has_result_after_remount());
+    });
 }

@@ -91,7 +91,7 @@ impl Recorded {
 
 impl Bench {
     /// Deletes all versions that would expire at some time.
-    fn expire_all(&self) {
+    pub(super) fn expire_all(&self) {
         let user = self.record().account;
         let store = kept_store(&self.it.node, &user).expect("opened");
         let retention = Retention { age: Duration::ZERO, bytes: 0, promised: Duration::ZERO };
