@@ -3,7 +3,7 @@
 #ifndef HOLON_KPI_BALANCE_H
 #define HOLON_KPI_BALANCE_H
 
-/* --- the system call guard (task/syscall_guard.c) --- */
+/* --- the system call guard (task/syscall_guard.c, task/syscall_hook.c) --- */
 
 struct kpi_syscall {
 	u64 args[6];

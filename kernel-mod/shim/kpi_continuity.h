@@ -30,7 +30,7 @@ void kpi_syscall_set_arguments(u64 first, u64 second);
 /* Returns whether the call is to be rewound. Otherwise it fails with EREMOTE. */
 bool kapi_syscall_trapped(const struct kpi_syscall *call, const u8 *path, size_t len);
 
-/* --- fs/aliases.c --- */
+/* --- task/job_aliases.c --- */
 
 struct kpi_aliases;
 

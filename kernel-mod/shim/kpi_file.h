@@ -45,7 +45,7 @@ struct kpi_file_info {
 
 #define KPI_FILE_NAME_LEN_MAX 4096
 
-/* --- any open file (fd/file_info.c) --- */
+/* --- any open file (fd/file_info.c, fd/file_ref.c) --- */
 void kpi_file_get(struct kpi_file *f);
 void kpi_file_put(struct kpi_file *f);
 /* A new reference to the file behind a descriptor of the calling task, or NULL. */

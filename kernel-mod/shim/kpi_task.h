@@ -456,7 +456,7 @@ void kpi_group_signal_note(struct task_struct *task, u32 signo, u32 sender);
 s64 kpi_group_signal_sender(struct task_struct *task, u32 signo); /* -1 without a note */
 void kpi_group_signals_forget(struct task_struct *task, u64 signals);
 
-/* --- loaders (task/binfmt.c, mm/restore_layout.c) --- */
+/* --- loaders (task/binfmt.c, task/bprm.c, mm/restore_layout.c) --- */
 
 int kpi_binfmt_register(void);
 void kpi_binfmt_unregister(void);

@@ -11,7 +11,6 @@
 
 #include "remote.h"
 #include "../net/socket.h"
-#include "../task/syscall_guard.h"
 
 /* The hypervisor console; its header is not installed. */
 #define HVC_MAJOR 229
@@ -31,15 +30,10 @@ struct kpi_file *kpi_file_of_fd(int fd)
 	return (struct kpi_file *)fget(fd);
 }
 
-int kpi_file_install(struct kpi_file *f, u32 flags)
+bool holon_is_proxy_file(const struct file *file)
 {
-	int fd = get_unused_fd_flags(flags);
-
-	if (fd < 0)
-		return fd;
-	holon_exempt_note_file((struct file *)f);
-	fd_install(fd, get_file((struct file *)f));
-	return fd;
+	return file->f_op == &holon_proxy_stream_ops ||
+	       (file_inode(file)->i_sb->s_type == &holon_proxy_fs_type && file_inode(file)->i_private);
 }
 
 /* The majors that only terminals have. */

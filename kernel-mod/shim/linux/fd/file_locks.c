@@ -91,6 +91,16 @@ u32 holon_lock_process(struct task_struct *task)
 	return holon_in_job(task) ? task_tgid_nr_ns(task, task_active_pid_ns(task)) : 0;
 }
 
+/* Returns KPI_LOCKS_*. */
+static u32 holonfs_locks(struct file *file, struct task_struct *task)
+{
+	struct kpi_op op = { .code = KPI_OP_HAS_LOCK,
+			     .args = { kpi_lock_owner(task), 0, 0, holon_lock_process(task) } };
+	s64 rc = kapi_open_call(file->private_data, &op);
+
+	return rc < 0 ? U32_MAX : rc;
+}
+
 u32 kpi_task_locks(struct kpi_file *f, struct task_struct *task)
 {
 	struct file *adopted = (struct file *)kpi_proxy_lock_file(f);

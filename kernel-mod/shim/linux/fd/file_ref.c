@@ -308,3 +308,14 @@ void kpi_fds_close_all(void)
 		close_fd(fd++);
 	}
 }
+
+int kpi_file_install(struct kpi_file *f, u32 flags)
+{
+	int fd = get_unused_fd_flags(flags);
+
+	if (fd < 0)
+		return fd;
+	holon_exempt_note_file((struct file *)f);
+	fd_install(fd, get_file((struct file *)f));
+	return fd;
+}

@@ -110,18 +110,12 @@ static int init_context(struct fs_context *fc)
 	return 0;
 }
 
-static struct file_system_type fs_type = {
+struct file_system_type holon_proxy_fs_type = {
 	.owner = THIS_MODULE,
 	.name = "holon",
 	.init_fs_context = init_context,
 	.kill_sb = kill_anon_super,
 };
-
-bool holon_is_proxy_file(const struct file *file)
-{
-	return file->f_op == &holon_proxy_stream_ops ||
-	       (file_inode(file)->i_sb->s_type == &fs_type && file_inode(file)->i_private);
-}
 
 void *kpi_proxy_ctx(struct kpi_file *f)
 {
@@ -152,7 +146,7 @@ static struct inode *proxy_inode_new(void *ctx, const struct kpi_file_info *info
 	struct holon_proxy_inode *r = kzalloc(struct_size(r, name, strlen(name) + 1), GFP_KERNEL);
 	struct inode *inode;
 
-	if (!r || simple_pin_fs(&fs_type, &mount, &mount_users))
+	if (!r || simple_pin_fs(&holon_proxy_fs_type, &mount, &mount_users))
 		goto no_mount;
 	inode = new_inode(mount->mnt_sb);
 	if (!inode)

@@ -22,6 +22,7 @@ struct holon_proxy_inode {
 extern const struct file_operations holon_proxy_stream_ops; /* without a position */
 extern const struct file_operations holon_proxy_disk_ops;
 extern const struct inode_operations holon_proxy_inode_ops;
+extern struct file_system_type holon_proxy_fs_type;
 
 bool holon_is_proxy_file(const struct file *file);
 bool holon_is_tty(const struct inode *inode);
@@ -36,8 +37,10 @@ int holon_proxy_lock(struct file *file, int cmd, struct file_lock *lock);
 int holon_proxy_flush(struct file *file, fl_owner_t owner);
 long holon_proxy_fallocate(struct file *file, int mode, loff_t offset, loff_t len);
 
-/* serve_control.c, serve_pipe.c */
+/* fs/statfs.c */
 int holon_statfs(const struct path *path, struct kstatfs *out);
+
+/* serve_pipe.c */
 s64 holon_pipe_control(struct file *file, u32 control, u64 arg);
 s64 holon_pipe_unread(struct file *file);
 

@@ -5,7 +5,6 @@
  */
 #include <linux/bsearch.h>
 #include <linux/compat.h>
-#include <linux/hashtable.h>
 #include <linux/kdev_t.h>
 #include <linux/pid_namespace.h>
 #include <linux/slab.h>
@@ -13,28 +12,9 @@
 #include <linux/uaccess.h>
 
 #include "kpi.h"
+#include "../task/job_aliases.h"
 #include "../task/syscall_guard.h"
 #include "../task/task_work.h"
-
-/* This is also the start of struct stat. */
-struct alias_id {
-	u64 device, inode;
-};
-
-static_assert(offsetof(struct stat, st_dev) == 0 && offsetof(struct stat, st_ino) == 8);
-
-/* See Alias in uapi/src/continuity.rs. */
-struct alias_entry {
-	struct alias_id from, to;
-};
-
-struct kpi_aliases {
-	struct hlist_node node;
-	struct rcu_head rcu;
-	struct pid_namespace *ns; /* the job has a reference */
-	size_t count;
-	struct alias_entry entries[];
-};
 
 struct alias_call {
 	struct callback_head work;
@@ -42,28 +22,9 @@ struct alias_call {
 	bool is_statx;
 };
 
-/* Keyed by PID namespace. Readers use RCU. */
-static DEFINE_HASHTABLE(aliases_table, 6);
-static DEFINE_SPINLOCK(aliases_lock);
-
-static const struct kpi_aliases *aliases_of(const struct pid_namespace *ns)
-{
-	struct kpi_aliases *aliases;
-
-	hash_for_each_possible_rcu(aliases_table, aliases, node, (unsigned long)ns)
-		if (aliases->ns == ns)
-			return aliases;
-	return NULL;
-}
-
-bool holon_has_aliases(const struct pid_namespace *ns)
-{
-	return aliases_of(ns);
-}
-
 static const struct kpi_aliases *aliases_of_caller(void)
 {
-	return aliases_of(task_active_pid_ns(current));
+	return holon_aliases_of(task_active_pid_ns(current));
 }
 
 static int alias_compare(const void *key, const void *entry)
@@ -176,31 +137,4 @@ int holon_alias_result(void __user *buffer, long number)
 		module_put(THIS_MODULE);
 	}
 	return rc;
-}
-
-struct kpi_aliases *kpi_aliases_new(struct task_struct *init, const u8 *table, size_t len)
-{
-	struct kpi_aliases *aliases = kvzalloc(size_add(sizeof(*aliases), len), GFP_KERNEL);
-
-	if (!aliases || holon_syscall_hook_get()) {
-		kvfree(aliases);
-		return NULL;
-	}
-	aliases->count = len / sizeof(struct alias_entry);
-	memcpy(aliases->entries, table, len);
-	guard(rcu)();
-	aliases->ns = task_active_pid_ns(init);
-	guard(spinlock)(&aliases_lock);
-	hash_add_rcu(aliases_table, &aliases->node, (unsigned long)aliases->ns);
-	if (aliases->ns)
-		holon_exempt_revoke(aliases->ns);
-	return aliases;
-}
-
-void kpi_aliases_free(struct kpi_aliases *aliases)
-{
-	scoped_guard(spinlock, &aliases_lock)
-		hash_del_rcu(&aliases->node);
-	holon_syscall_hook_put();
-	kvfree_rcu(aliases, rcu);
 }

@@ -20,45 +20,10 @@
 #define HOLONFS_WRITERS_MAX 64
 
 static struct kmem_cache *holonfs_inodes;
-static struct workqueue_struct *holonfs_unpins;
-
-bool kpi_fs_pin(struct super_block *sb)
-{
-	return atomic_inc_not_zero(&sb->s_active);
-}
 
 static void holonfs_last_unpin(struct work_struct *work)
 {
 	deactivate_super(container_of(work, struct holonfs_super, last_unpin)->sb);
-}
-
-/*
- * The last reference shuts the file system down, which takes s_umount and waits for the flusher.
- * Callers may hold that lock or be the flusher, so a work item does it.
- */
-void kpi_fs_unpin(struct super_block *sb)
-{
-	if (!atomic_add_unless(&sb->s_active, -1, 1))
-		queue_work(holonfs_unpins, &HOLONFS_SB(sb)->last_unpin);
-}
-
-/* Keeps an inode and its superblock for work that outlives the calling task. */
-bool holonfs_pin_inode(struct inode *inode)
-{
-	if (!kpi_fs_pin(inode->i_sb))
-		return false;
-	if (igrab(inode))
-		return true;
-	kpi_fs_unpin(inode->i_sb);
-	return false;
-}
-
-void holonfs_unpin_inode(struct inode *inode)
-{
-	struct super_block *sb = inode->i_sb;
-
-	iput(inode);
-	kpi_fs_unpin(sb);
 }
 
 static struct inode *holonfs_alloc_inode(struct super_block *sb)

@@ -114,6 +114,8 @@ bool holonfs_expects_rename(struct inode *inode);
 bool holonfs_assume_valid(struct inode *dir, struct dentry *dentry, unsigned int flags);
 u64 holonfs_assumed(const struct dentry *dentry);
 int holonfs_await_closes(struct super_block *sb);
+void *holonfs_take_adopted(void); /* the open file that the caller is adopting, or NULL */
+extern struct workqueue_struct *holonfs_unpins;
 bool holonfs_is_watching(int mask);
 int holonfs_watch(struct inode *inode);
 void holonfs_writeback_init_inode(struct holonfs_inode *hi);
@@ -130,7 +132,6 @@ ssize_t holonfs_splice_write(struct pipe_inode_info *pipe, struct file *file, lo
 int holonfs_mmap(struct file *file, struct vm_area_struct *vma);
 /* Whether the file of an exec is on holonfs, and its home would confine it. */
 bool holonfs_is_confined(struct file *file);
-u32 holonfs_locks(struct file *file, struct task_struct *task); /* KPI_LOCKS_* */
 /* The two ends of KPI_OP_LIST_LOCKS, in fd/file_locks.c. */
 void holonfs_show_locks(struct seq_file *m, struct file *file);
 s64 holon_locks_describe(struct file *file, struct pid_namespace *pids, const struct kpi_op *op);

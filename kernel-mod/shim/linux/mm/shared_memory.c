@@ -184,6 +184,7 @@ static int shm_loan_release(struct inode *inode, struct file *file)
 
 	scoped_guard(mutex, &shm_loans_mutex)
 		list_del(&loan->link);
+	holon_exempt_release();
 	holon_syscall_hook_put();
 	shm_count_attachment(loan, loan->ops->close);
 	if (loan->local_writer)
@@ -263,7 +264,7 @@ static struct file *shm_loan_find_or_add(struct file *attached, struct task_stru
 	replace_fops(file, fops_get(&shm_loan_ops));
 	list_add(&loan->link, &shm_loans);
 	/* A process outside the job can enter its IPC namespace and attach the segment. */
-	holon_exempt_suspend();
+	holon_exempt_hold();
 	*is_new = true;
 	return file;
 }
@@ -281,11 +282,6 @@ int kpi_shm_lend(struct kpi_file *attached, struct task_struct *user, struct kpi
 		holon_syscall_hook_put();
 	*out = (struct kpi_file *)file;
 	return PTR_ERR_OR_ZERO(file);
-}
-
-bool holon_shm_is_lending(void)
-{
-	return !list_empty(&shm_loans);
 }
 
 struct kpi_file *kpi_shm_attached_of(struct kpi_file *f)

@@ -66,14 +66,6 @@ static void uncached_repeat_call(struct pt_regs *regs, long number)
 		holon_syscall_rewind(regs, number);
 }
 
-bool holon_uncached_holds_call(struct pt_regs *regs)
-{
-	struct kpi_syscall call;
-
-	holon_syscall_read(regs, &call);
-	return kapi_uncached_holds_call(&call);
-}
-
 static void uncached_work(struct callback_head *work)
 {
 	struct uncached_fault *fault = container_of(work, struct uncached_fault, work);

@@ -13,9 +13,6 @@ extern const struct vm_operations_struct holon_uncached_ops;
 /* Leaves a fault to task work, which emulates a user access, or repeats a failed call at home. */
 vm_fault_t holon_uncached_defer(struct vm_fault *vmf, bool is_user);
 
-/* Has the caller return home if its call has a buffer in uncached memory. Says whether it does. */
-bool holon_uncached_holds_call(struct pt_regs *regs);
-
 /* Whether the caller was started as a futex agent. The second function then replaces its exec. */
 bool holon_is_futex_agent(void);
 int holon_futex_agent_load(struct linux_binprm *bprm);

@@ -33,6 +33,11 @@ size_t holon_socket_ioctl_len(unsigned int cmd); /* of its argument; 0 unless a 
  */
 #define HOLON_MSG_CONTINUES MSG_RST
 
+/* socket_kind.c */
+struct socket *holon_real_socket(struct file *file); /* NULL unless other nodes may use it */
+void *holon_proxy_socket_ctx(struct file *file); /* NULL if it is no proxy socket */
+int holon_proxy_socket_family(struct file *file); /* AF_UNSPEC if it is no proxy socket */
+
 /* socket_pair.c */
 struct sock *holon_unix_sock(struct kpi_file *f); /* NULL unless it is a Unix socket */
 struct file *holon_unix_new(u32 type);
@@ -60,7 +65,6 @@ s64 holon_socket_path_serve(struct socket *sock, const struct kpi_socket_call *c
 			    holon_socket_attempt *attempt);
 
 /* socket_serve.c */
-struct socket *holon_real_socket(struct file *file); /* NULL unless other nodes may use it */
 struct pid *holon_socket_caller_pid(const struct kpi_socket_call *call);
 void holon_socket_close_begin(void);
 void holon_socket_close_finish(struct file *file); /* drops the caller's reference */
@@ -81,8 +85,6 @@ int holon_socket_receive(struct socket *sock, struct kpi_socket_call *call, u8 _
 /* socket_proxy.c */
 int holon_proxy_socket_new(void *ctx, const struct kpi_file_info *info, u32 flags,
 			   struct kpi_file **out);
-void *holon_proxy_socket_ctx(struct file *file); /* NULL if it is no proxy socket */
-int holon_proxy_socket_family(struct file *file); /* AF_UNSPEC if it is no proxy socket */
 int holon_proxy_getsockopt(struct socket *sock, int level, int name, char __user *value,
 			   int __user *len);
 

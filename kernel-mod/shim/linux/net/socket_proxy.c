@@ -22,20 +22,6 @@ static struct proto proxy_proto = {
 	.obj_size = sizeof(struct proxy_sock),
 };
 
-static const struct proto_ops proxy_ops;
-
-void *holon_proxy_socket_ctx(struct file *file)
-{
-	struct socket *sock = sock_from_file(file);
-
-	return sock && READ_ONCE(sock->ops) == &proxy_ops && sock->sk ? proxy_of(sock)->ctx : NULL;
-}
-
-int holon_proxy_socket_family(struct file *file)
-{
-	return holon_proxy_socket_ctx(file) ? proxy_of(sock_from_file(file))->family : AF_UNSPEC;
-}
-
 /* Tells a freeze that has interrupted a call when the socket's timeout would have ended it. */
 static noinline void proxy_note_deadline(struct socket *sock, u32 action, ktime_t began)
 {
@@ -134,7 +120,7 @@ int holon_proxy_socket_new(void *ctx, const struct kpi_file_info *info, u32 flag
 	}
 	proxy_of(sock)->may_be_bound = info->size;
 	__module_get(THIS_MODULE);
-	sock->ops = &proxy_ops;
+	sock->ops = &holon_proxy_socket_ops;
 	file = sock_alloc_file(sock, flags, NULL);
 	if (!IS_ERR(file))
 		file->f_flags |= flags & FASYNC;
@@ -371,7 +357,7 @@ static void proxy_splice_eof(struct socket *sock)
  * - Without gettstamp, SIOCGSTAMP fails like any ioctl that is not listed.
  * - Without compat_ioctl, the kernel passes the common requests of 32-bit programs to ioctl.
  */
-static const struct proto_ops proxy_ops = {
+const struct proto_ops holon_proxy_socket_ops = {
 	.family = AF_UNSPEC,
 	.owner = THIS_MODULE,
 	.release = proxy_release,

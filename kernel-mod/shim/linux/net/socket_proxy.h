@@ -23,6 +23,7 @@ static inline struct proxy_sock *proxy_of(const struct socket *sock)
 }
 
 /* socket_proxy.c */
+extern const struct proto_ops holon_proxy_socket_ops;
 s64 holon_proxy_call(struct socket *sock, struct kpi_socket_call *call);
 s64 holon_proxy_call_to(struct socket *sock, struct kpi_socket_call *call, void *name, int len);
 

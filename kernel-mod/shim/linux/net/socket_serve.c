@@ -12,17 +12,6 @@
 #define SOCKET_SCRATCH_LEN (PAGE_SIZE + HOLON_SOCKET_VALUE_MAX)
 #define SOCKET_CREDS_BITS 4
 
-struct socket *holon_real_socket(struct file *file)
-{
-	struct socket *sock = sock_from_file(file);
-
-	/* A proxy has the family AF_UNSPEC. */
-	if (!sock || !sock->sk ||
-	    !kpi_socket_is_forwarded(sock->sk->sk_family, sock->type, sock->sk->sk_protocol))
-		return NULL;
-	return sock;
-}
-
 /* Sockets that their last remote user has closed, and that a worker has yet to release. */
 static atomic_t socket_closing = ATOMIC_INIT(0);
 

@@ -26,10 +26,12 @@ bool holon_job_set_hook(u32 hook); /* false if it has one, or is not registered 
 bool holon_job_set_foreign_frames(void); /* likewise */
 bool holon_job_note_proxy(void); /* ends its exemption from the probe; false if there is no job */
 bool holon_job_is_init_program(const struct inode *inode);
-bool holon_syscall_is_away(void); /* whether the caller is a program away from home */
-bool holon_is_helper(const struct inode *inode); /* the restore helper's program; in binfmt.c */
 /* Fills in the facts about the namespaces of the job that has this init. */
 void holon_job_facts(struct task_struct *init, struct kpi_facts *f);
+
+/* In syscall_hook.c. */
+bool holon_syscall_is_away(void); /* whether the caller is a program away from home */
+bool holon_is_helper(const struct inode *inode); /* the restore helper's program */
 
 /* In reserved_pids.c. The caller of the second must wait for running probes. */
 void holon_reserved_init(void);

@@ -20,6 +20,7 @@
 #include <linux/workqueue.h>
 #include <net/scm.h>
 
+#include "job_aliases.h"
 #include "job_namespaces.h"
 #include "../net/socket.h"
 #include "syscall_guard.h"
@@ -34,6 +35,8 @@ static DEFINE_RAW_SPINLOCK(exempt_lock);
 static bool exempt_has_guard, exempt_is_allowed, exempt_was_suspended;
 static unsigned long exempt_generation;
 
+static atomic_t exempt_holds = ATOMIC_INIT(0);
+
 /* Only the work item changes these. */
 static struct tracepoint *exempt_enter_point, *exempt_exit_point, *exempt_fork_point;
 static bool exempt_is_watching;
@@ -45,7 +48,7 @@ static bool exempt_job_needs_probe(struct task_struct *task)
 
 	guard(rcu)();
 	for (ns = task_active_pid_ns(task); ns && ns->level; ns = ns->parent)
-		if (holon_job_needs_probe(ns) || holon_has_aliases(ns))
+		if (holon_job_needs_probe(ns) || holon_aliases_of(ns))
 			return true;
 	return false;
 }
@@ -96,6 +99,17 @@ void holon_exempt_suspend(void)
 	WRITE_ONCE(exempt_generation, exempt_generation + 1);
 	for_each_process_thread(process, thread)
 		set_task_syscall_work(thread, SYSCALL_TRACEPOINT);
+}
+
+void holon_exempt_hold(void)
+{
+	atomic_inc(&exempt_holds);
+	holon_exempt_suspend();
+}
+
+void holon_exempt_release(void)
+{
+	atomic_dec(&exempt_holds);
 }
 
 void holon_exempt_note_proxy(void)
@@ -259,7 +273,7 @@ static void exempt_update(struct work_struct *work)
 			return;
 		holon_exempt_suspend();
 	}
-	if (exempt_has_other_tracer() || holon_shm_is_lending())
+	if (exempt_has_other_tracer() || atomic_read(&exempt_holds))
 		holon_exempt_suspend();
 	scoped_guard(raw_spinlock, &exempt_lock) {
 		if (exempt_has_guard && !exempt_was_suspended)

@@ -2,8 +2,7 @@
 /*
  * Intercepts system calls by a probe on the sys_enter tracepoint: those of jobs that are away from
  * home or have aliases or hidden CPU features, and those that concern proxy sockets or lent
- * System V segments. A probe there puts tasks on the slow entry path, so it is registered only
- * while needed, and syscall_exempt.c takes all other tasks off that path again.
+ * System V segments. syscall_hook.c registers it.
  */
 #include <linux/compat.h>
 #include <linux/fdtable.h>
@@ -12,7 +11,6 @@
 #include <linux/pid_namespace.h>
 #include <linux/sched/task_stack.h>
 #include <linux/timekeeping.h>
-#include <linux/tracepoint.h>
 #include <linux/uaccess.h>
 #include <linux/workqueue.h>
 #include <asm/syscall.h>
@@ -25,64 +23,8 @@
 #include "syscall_resume.h"
 #include "../fs/internal.h"
 
-/* Registering patches kernel text on all CPUs, which a series of short jobs should do only once. */
-#define GUARD_LINGER (60 * HZ)
 /* How often jobs are checked for having left. Their init stays on the node until they end. */
 #define GUARD_SWEEP_PERIOD (5 * HZ)
-
-static struct tracepoint *guard_point;
-/* Protects guard_probing, and orders increments of guard_users against the unregistration. */
-static DEFINE_MUTEX(guard_mutex);
-static bool guard_probing;
-static atomic_t guard_users = ATOMIC_INIT(0);
-
-bool holon_caller_is_helper(void)
-{
-	struct file *exe;
-
-	if (!current->mm)
-		return true;
-	guard(rcu)();
-	/* The caller's address space pins its executable. */
-	exe = rcu_dereference(current->mm->exe_file);
-	return !exe || holon_is_helper(file_inode(exe)) ||
-	       holon_job_is_init_program(file_inode(exe));
-}
-
-bool kpi_syscall_guarded(void)
-{
-	return atomic_read(&guard_users) && holon_job_hook() == KPI_HOOK_GUARDED &&
-	       !holon_caller_is_helper();
-}
-
-bool holon_syscall_is_away(void)
-{
-	const u32 hook = holon_job_hook();
-
-	return (hook == KPI_HOOK_AWAY || hook == KPI_HOOK_GUARDED) && !holon_caller_is_helper();
-}
-
-void holon_syscall_read(struct pt_regs *regs, struct kpi_syscall *call)
-{
-	unsigned long args[6];
-
-	syscall_get_arguments(current, regs, args);
-	memcpy(call->args, args, sizeof(args));
-	/* The 32-bit calls have other numbers. They count as unknown. */
-	call->number = in_compat_syscall() ? U32_MAX : syscall_get_nr(current, regs);
-}
-
-bool kpi_syscall_current(struct kpi_syscall *out)
-{
-	struct pt_regs *regs = task_pt_regs(current);
-
-	/* Only a call in progress still has the preset result, unlike the task work after it. */
-	if ((current->flags & (PF_KTHREAD | PF_USER_WORKER | PF_EXITING)) ||
-	    syscall_get_nr(current, regs) == -1 || regs->ax != -ENOSYS)
-		return false;
-	holon_syscall_read(regs, out);
-	return true;
-}
 
 static u32 guard_decide(struct pt_regs *regs, long number, s64 *result)
 {
@@ -151,23 +93,6 @@ static void guard_on_enter(void *data, struct pt_regs *regs, long number)
 	regs->orig_ax = -1;
 }
 
-int holon_syscall_hook_get(void)
-{
-	if (atomic_inc_not_zero(&guard_users))
-		return 0;
-	guard(mutex)(&guard_mutex);
-	if (!guard_probing) {
-		int rc = tracepoint_probe_register(guard_point, guard_on_enter, NULL);
-
-		if (rc)
-			return rc;
-		guard_probing = true;
-		holon_exempt_set_guard(true);
-	}
-	atomic_inc(&guard_users);
-	return 0;
-}
-
 static void guard_sweep_jobs(struct work_struct *work)
 {
 	if (holon_job_unhook_empty())
@@ -189,42 +114,9 @@ int kpi_syscall_hook_job(u32 hook)
 	return 0;
 }
 
-bool kpi_syscall_is_probing(void)
-{
-	return READ_ONCE(guard_probing);
-}
-
-static void guard_stop_if_unused(struct work_struct *work)
-{
-	guard(mutex)(&guard_mutex);
-	if (guard_probing && !atomic_read(&guard_users)) {
-		holon_exempt_set_guard(false);
-		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
-		guard_probing = false;
-	}
-}
-
-static DECLARE_DELAYED_WORK(guard_stop, guard_stop_if_unused);
-
-void holon_syscall_hook_put(void)
-{
-	if (atomic_dec_and_test(&guard_users))
-		schedule_delayed_work(&guard_stop, GUARD_LINGER);
-}
-
-static void guard_match(struct tracepoint *tp, void *unused)
-{
-	if (!strcmp(tp->name, "sys_enter"))
-		guard_point = tp;
-}
-
 int kpi_syscall_guard_init(void)
 {
-	for_each_kernel_tracepoint(guard_match, NULL);
-	/* The probe sleeps in requests to the home. */
-	if (!guard_point || !tracepoint_is_faultable(guard_point))
-		return -ENOENT;
-	return holon_rewound_init();
+	return holon_syscall_hook_init(guard_on_enter) ?: holon_rewound_init();
 }
 
 /* Jobs that are unregistered after this call no longer schedule the work. */
@@ -233,13 +125,8 @@ void kpi_syscall_guard_fini(void)
 	holon_timeout_fini();
 	holon_rewound_fini();
 	disable_delayed_work_sync(&guard_sweep);
-	disable_delayed_work_sync(&guard_stop);
-	holon_exempt_fini();
 	holon_missed_fini();
-	if (guard_probing)
-		tracepoint_probe_unregister(guard_point, guard_on_enter, NULL);
-	guard_probing = false;
-	tracepoint_synchronize_unregister();
+	holon_syscall_hook_fini();
 }
 
 void kpi_caller_ids_get(struct kpi_caller_ids *out)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: BSD-2-Clause OR GPL-2.0 */
-/* What syscall_guard.c offers to other shims. */
+/* What the system call probe offers to other shims, and what it calls. */
 #ifndef HOLON_SYSCALL_GUARD_SHIM_H
 #define HOLON_SYSCALL_GUARD_SHIM_H
 
@@ -11,6 +11,10 @@
 struct file;
 struct pid_namespace;
 
+/* In syscall_hook.c. */
+typedef void holon_syscall_probe(void *data, struct pt_regs *regs, long number);
+int holon_syscall_hook_init(holon_syscall_probe *probe);
+void holon_syscall_hook_fini(void);
 /*
  * The probe is registered while anything has a reference. Its holder must also end the exemption of
  * the tasks concerned. Only the first of these may sleep.
@@ -28,6 +32,8 @@ void holon_exempt_revoke(struct pid_namespace *ns); /* whose job has just come t
 void holon_exempt_revoke_once(struct pid_namespace *ns, bool *reason);
 void holon_exempt_probe_next_call(void); /* the caller's */
 void holon_exempt_suspend(void); /* any task may need the probe */
+void holon_exempt_hold(void); /* the same until the matching call of the next */
+void holon_exempt_release(void);
 void holon_exempt_note_proxy(void); /* the caller is about to get a proxy socket */
 void holon_exempt_note_file(struct file *file); /* the same if this is one */
 void holon_exempt_fini(void);
@@ -36,13 +42,11 @@ void holon_missed_fini(void); /* in syscall_missed.c */
 
 /* In mm/shared_memory.c. Returns whether it has completed or failed the system call. */
 bool holon_shm_syscall(struct pt_regs *regs, long number, s64 *result);
-bool holon_shm_is_lending(void);
 
 /* In fs/aliases.c. The buffer of a stat call whose caller has aliases, or NULL. */
 void __user *holon_alias_buffer(struct pt_regs *regs, long number);
 /* Has the aliases applied to that buffer when the call has succeeded. */
 int holon_alias_result(void __user *buffer, long number);
-bool holon_has_aliases(const struct pid_namespace *ns); /* under RCU */
 
 #define SYSCALL_INSN_LEN 2
 

@@ -17,8 +17,8 @@
 #include <asm/syscall.h>
 
 #include "../fd/remote.h"
-#include "../mm/uncached.h"
 #include "../net/socket.h"
+#include "syscall_guard.h"
 #include "syscall_resume.h"
 #include "task_work.h"
 
@@ -211,6 +211,15 @@ static bool transfer_attempt(struct file *file, struct pt_regs *regs, struct hrt
 	return !deadline || ktime_get() < deadline || task_work_pending(current);
 }
 
+/* Has the caller return home if its call has a buffer in uncached memory. Says whether it does. */
+static bool transfer_is_uncached(struct pt_regs *regs)
+{
+	struct kpi_syscall call;
+
+	holon_syscall_read(regs, &call);
+	return kapi_uncached_holds_call(&call);
+}
+
 static bool transfer_rest(struct pt_regs *regs, struct hrtimer *timer)
 {
 	CLASS(fd, open)(regs->di);
@@ -218,7 +227,7 @@ static bool transfer_rest(struct pt_regs *regs, struct hrtimer *timer)
 	if (fd_empty(open) || !transfer_is_complete_on(fd_file(open), regs->orig_ax) ||
 	    !transfer_has_returned(regs))
 		return false;
-	return holon_uncached_holds_call(regs) || transfer_attempt(fd_file(open), regs, timer);
+	return transfer_is_uncached(regs) || transfer_attempt(fd_file(open), regs, timer);
 }
 
 /* A frozen thread blocks its signals, so even those that it ignores have been queued. */
