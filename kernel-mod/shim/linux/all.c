@@ -12,7 +12,6 @@
 #include "base/clock.c"
 #include "base/lock.c"
 #include "base/log.c"
-#include "base/module.c"
 #include "base/rt_mutex.c"
 #include "base/sysctl.c"
 #include "base/thread.c"
@@ -176,3 +175,5 @@
 #include "task/usage.c"
 #include "task/vfork.c"
 #include "task/xsave.c"
+
+#include "module.c"

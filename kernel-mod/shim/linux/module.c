@@ -7,12 +7,12 @@
 #include <linux/utsname.h>
 
 #include "kpi.h"
-#include "../mm/internal.h"
-#include "../net/inet_former.h"
-#include "../task/fence.h"
-#include "../task/landlock.h"
-#include "../task/ptracer.h"
-#include "../task/task_work.h"
+#include "mm/internal.h"
+#include "net/inet_former.h"
+#include "task/fence.h"
+#include "task/landlock.h"
+#include "task/ptracer.h"
+#include "task/task_work.h"
 
 static int on_reboot(struct notifier_block *nb, unsigned long action, void *data)
 {
