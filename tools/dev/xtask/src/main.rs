@@ -1,5 +1,5 @@
 //! `cargo xtask [tidy|layers|check]`: prints what breaks a rule, and fails if anything does.
-//! `cargo xtask cycles`: lists the import cycles in the kernel module and in holond.
+//! `cargo xtask cycles`: lists the import cycles in the kernel module, its shims and holond.
 //! `cargo xtask docs`: generates the pages in docs/reference from the code.
 //! `cargo xtask wrap FILE...`: breaks comments that are too wide.
 //! `cargo xtask packages [--out DIR]`: makes the Debian packages for users.

@@ -1,7 +1,9 @@
-//! The import graph of one crate. Modules are named by their path below `src`, as in `proc/dump`.
+//! The import graph of one crate, or the call graph of the C shims. Modules are named by their path
+//! below the root, as in `proc/dump`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::calls;
 use super::paths::{self, Path};
 use crate::tree::File;
 
@@ -12,8 +14,27 @@ pub(super) struct Graph<'a> {
 }
 
 impl<'a> Graph<'a> {
-    /// Reads the files below `root`, except for crate roots and tests.
-    pub(super) fn new(files: &'a [File], root: &str) -> Self {
+    /// Reads the C files below `root`, except for the one that includes the others.
+    pub(super) fn of_calls(files: &'a [File], root: &str) -> Self {
+        let named = files.iter().filter_map(|file| {
+            let name = file.path.strip_prefix(root)?.strip_suffix(".c")?;
+            (name != "all").then_some((name, file))
+        });
+        let files: BTreeMap<_, _> = named.collect();
+        let (mut owners, mut edges) = (BTreeMap::new(), BTreeSet::new());
+        for (&name, &file) in &files {
+            let functions = calls::definitions(file.text().unwrap_or_default());
+            owners.extend(functions.into_iter().map(|function| (function, name)));
+        }
+        for (&from, &file) in &files {
+            let used = calls::names(file.text().unwrap_or_default()).flat_map(|it| owners.get(it));
+            edges.extend(used.filter(|to| **to != from).map(|to| (from, *to)));
+        }
+        Self { files, edges }
+    }
+
+    /// Reads the Rust files below `root`, except for crate roots and tests.
+    pub(super) fn of_imports(files: &'a [File], root: &str) -> Self {
         let named = files.iter().filter_map(|file| {
             let name = file.path.strip_prefix(root)?.strip_suffix(".rs")?.trim_end_matches("/mod");
             let is_root = ["lib", "main"].contains(&name) || name.starts_with("bin/");

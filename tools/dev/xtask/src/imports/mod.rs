@@ -1,5 +1,6 @@
-//! Checks the layers inside the kernel module and `holond`: imports point down.
+//! Checks the layers inside the kernel module and `holond`: imports and calls point down.
 
+mod calls;
 mod graph;
 mod order;
 mod paths;
@@ -13,10 +14,12 @@ use crate::Offence;
 
 const ORDER: &str = "tools/dev/xtask/src/imports/order.rs";
 
-/// The rules for the imports within one crate.
+/// The rules for the imports within one crate, or for the calls between the C shims.
 struct Rules<'a> {
     root: &'a str,
-    /// Folders and their modules, separated by spaces. Each module may use only those after it.
+    is_c: bool,
+    /// Folders and their modules, separated by spaces. Each module may use only those after it, and
+    /// those to which `+` joins it.
     layers: &'a [(&'a str, &'a str)],
     /// The imports that may point up.
     exceptions: &'a [(&'a str, &'a str)],
@@ -25,7 +28,16 @@ struct Rules<'a> {
     confines_cycles: bool,
 }
 
-/// Checks the files of both crates among `files`.
+impl Rules<'_> {
+    fn graph<'a>(&self, files: &'a [File]) -> Graph<'a> {
+        match self.is_c {
+            true => Graph::of_calls(files, self.root),
+            false => Graph::of_imports(files, self.root),
+        }
+    }
+}
+
+/// Checks the files of both crates and of the shims among `files`.
 pub fn check(files: &[File]) -> Vec<Offence> {
     order::CRATES.iter().flat_map(|rules| check_against(files, rules)).collect()
 }
@@ -35,7 +47,7 @@ pub fn check(files: &[File]) -> Vec<Offence> {
 pub fn cycles(files: &[File]) -> String {
     let mut lines = String::new();
     for rules in order::CRATES {
-        let mut graph = Graph::new(files, rules.root);
+        let mut graph = rules.graph(files);
         graph.edges.retain(|edge| !rules.exceptions.contains(edge));
         let mut cycles = Vec::from_iter(graph.cycles());
         cycles.sort_by_key(|cycle| std::cmp::Reverse(cycle.len()));
@@ -48,8 +60,8 @@ pub fn cycles(files: &[File]) -> String {
 }
 
 fn check_against<'a>(files: &'a [File], rules: &Rules<'a>) -> Vec<Offence> {
-    let Rules { root, layers, exceptions, confines_cycles } = *rules;
-    let mut graph = Graph::new(files, root);
+    let Rules { layers, exceptions, confines_cycles, .. } = *rules;
+    let mut graph = rules.graph(files);
     let mut offences = Vec::new();
     let mut push = |path: &str, what| offences.push(Offence { path: path.into(), line: 0, what });
     for (from, to) in exceptions.iter().filter(|edge| !graph.edges.remove(edge)) {
@@ -58,7 +70,7 @@ fn check_against<'a>(files: &'a [File], rules: &Rules<'a>) -> Vec<Offence> {
     for (folder, order) in layers {
         let rank = |name: &str| {
             let layer = name.strip_prefix(folder)?.split('/').next()?;
-            order.split(' ').position(|it| it == layer)
+            order.split(' ').position(|it| it.split('+').any(|it| it == layer))
         };
         for name in graph.files.keys().filter(|it| it.starts_with(folder) && rank(it).is_none()) {
             push(ORDER, format!("{name} belongs to no layer: add one"));

@@ -5,12 +5,21 @@ use super::Rules;
 pub(super) const CRATES: &[Rules<'_>] = &[
     Rules {
         root: "kernel-mod/src/",
+        is_c: false,
         layers: MODULE,
         exceptions: MODULE_EXCEPTIONS,
         confines_cycles: true,
     },
     Rules {
+        root: "kernel-mod/shim/linux/",
+        is_c: true,
+        layers: &[("", "module fd+fs+mm+net+task base")],
+        exceptions: &[],
+        confines_cycles: true,
+    },
+    Rules {
         root: "tools/holond/src/",
+        is_c: false,
         layers: DAEMON,
         exceptions: DAEMON_EXCEPTIONS,
         confines_cycles: false,

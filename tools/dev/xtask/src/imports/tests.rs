@@ -4,7 +4,7 @@ fn offences(sources: &[(&str, &str)], exceptions: &[(&str, &str)]) -> Vec<String
     let file = |(name, text): &(&str, &str)| File::new(&format!("src/{name}.rs"), text);
     let files: Vec<_> = sources.iter().map(file).collect();
     let layers = &[("", "high low")];
-    let rules = Rules { root: "src/", layers, exceptions, confines_cycles: true };
+    let rules = Rules { root: "src/", is_c: false, layers, exceptions, confines_cycles: true };
     let found = check_against(&files, &rules);
     found.into_iter().map(|offence| offence.what).collect()
 }
@@ -41,4 +41,27 @@ fn a_cycle_must_stay_in_one_folder() {
     let expected =
         ["low/b/c", "low/a"].map(|to| format!("uses {to} in a cycle that crosses folders"));
     assert_eq!(offences(&sources, &[]), expected);
+}
+
+#[test]
+fn calls_in_c_follow_the_same_rules() {
+    let offences = |sources: &[(&str, &str, &str)]| {
+        let file = |(name, head, body): &(&str, &str, &str)| {
+            File::new(&format!("c/{name}.c"), &format!("{head}\n{{\n\t{body}\n}}\n"))
+        };
+        let files: Vec<_> = sources.iter().map(file).collect();
+        let layers = &[("", "fs+net base")];
+        let rules =
+            Rules { root: "c/", is_c: true, layers, exceptions: &[], confines_cycles: true };
+        Vec::from_iter(check_against(&files, &rules).into_iter().map(|offence| offence.what))
+    };
+    let a = ("fs/a", "struct file *a(int one,\n\t       int two)", "b();");
+    assert!(offences(&[a, ("net/b", "int b(void)", "/* a() */")]).is_empty());
+    assert!(offences(&[a, ("net/b", "static int b(void)", "a();")]).is_empty());
+    assert_eq!(
+        offences(&[a, ("net/b", "int b(void)", "hook = a;")]),
+        ["net/b", "fs/a"].map(|to| format!("uses {to} in a cycle that crosses folders"))
+    );
+    let low = ("base/b", "int b(void)", "a();");
+    assert_eq!(offences(&[a, low]), ["uses fs/a, which is in a higher layer"]);
 }
