@@ -7,8 +7,7 @@ use super::order::{unencrypted, ENCRYPTED, MIXED, PLAIN, WIDE};
 use crate::place;
 use crate::support::scenario::Scenario;
 
-/// The name prefixes of each kind of scenario: one entry per row of the table in
-/// `docs/internals/testing.md`.
+/// The name prefixes of each kind of scenario.
 const KINDS: &[&[&str]] = &[
     &["move-"],
     &["hand-off-", "kill-", "failed-", "source-"],
