@@ -23,7 +23,8 @@ pub(crate) struct Release {
 
 pub(crate) const V0_2_0: Release =
     Release { name: "0.2.0", commit: "1d2af4f2", cluster_version: "9" };
-pub(crate) const V0_3_0: Release =
+/// The release with which this one has to form a cluster.
+pub(crate) const PREVIOUS: Release =
     Release { name: "0.3.0", commit: "cd5460e2", cluster_version: "10" };
 
 const CARGO_ARGS: &[&str] = &["--locked", "--target-dir=target"];

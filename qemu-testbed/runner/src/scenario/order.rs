@@ -13,7 +13,7 @@ use super::{
     swap, tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state, vfork_refused, via,
     volume, wireguard,
 };
-use crate::build::released::V0_2_0;
+use crate::build::released::{self, V0_2_0};
 use crate::support::module::build_selftest;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -221,16 +221,14 @@ const ORDER: &[&[Scenario]] = &[
         long("upgrade-record-0-2-0", |it| upgrade::answers::make_record(it, V0_2_0))
             .alike()
             .packaged()
-            .prepared_by(upgrade::build_release),
-        long("upgrade-mirror", upgrade::mirror::run).alike().prepared_by(upgrade::build_0_3_0),
+            .prepared_by(|| released::packages(V0_2_0).map(drop)),
+        long("upgrade-mirror", upgrade::mirror::run).alike().prepared_by(upgrade::build_release),
         long("upgrade-release", upgrade::from_release).alike().prepared_by(upgrade::build_release),
         long("upgrade-service", upgrade::with_service)
             .alike()
             .prepared_by(upgrade::prepare_service),
         long("upgrade-results", upgrade::results::run).alike().prepared_by(upgrade::build_release),
-        long("upgrade-without-log", upgrade::without_log)
-            .alike()
-            .prepared_by(upgrade::build_release),
+        long("upgrade-without-log", upgrade::without_log).alike(),
         long("node-killed", node_killed::run),
         long("node-killed-batch", node_killed::batch::run),
         quick("build-node-killed", build::node_killed),

@@ -24,11 +24,7 @@ const COUNTER: &str = "--portable --restart exec --cwd / -- \
     perl -e '$| = 1; for (1..1e6) { print qq($_\\n); select undef, undef, undef, 0.2 }'";
 
 pub(crate) fn build_release() -> Result<()> {
-    build::released::packages(build::released::V0_2_0).map(drop)
-}
-
-pub(crate) fn build_0_3_0() -> Result<()> {
-    build::released::packages(build::released::V0_3_0).map(drop)
+    build::released::packages(build::released::PREVIOUS).map(drop)
 }
 
 /// A job, a checkpointed job and a service of the old release run through the whole upgrade.
@@ -54,35 +50,23 @@ pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
     survives_power_cut(cluster, job)
 }
 
-/// In a cluster that began with release 0.1.0, node1 gets this release before the log exists.
+/// A cluster that began with release 0.1.0 has no log until its administrator asks for one.
 pub(crate) fn without_log(cluster: &mut Cluster) -> Result<()> {
-    // A node that has job numbers but no log takes itself for an upgraded one.
-    install_old(cluster, &format!("{NO_STATE} && echo 0 >/var/lib/holon/job-max"))?;
     let job = cluster.run(1, COUNTER)?;
-    take_out(cluster, 1)?;
-    fails(cluster, 2, FINISH, Some(5), "node1")?;
-    install_new(cluster, 1, &build::last()?)?;
+    // A node that has job numbers but no log takes itself for an upgraded one.
+    let drop_log = "systemctl stop holond && rm -r /var/lib/holon/log /var/lib/holon/log-stage";
+    cluster.sh(1, &format!("clusterctl job kill {job} && ! clusterctl job wait {job}"))?;
+    (1..=cluster.len()).try_for_each(|node| cluster.sh(node, drop_log).map(drop))?;
+    ready::start_daemons(cluster.instance())?;
 
-    awaits_finish(cluster, 1)?;
+    awaits_finish(cluster, 2)?;
+    cluster.sh(2, &format!("clusterctl job show {job}"))?;
     fails(cluster, 1, "clusterctl run -d --restart exec -- true", None, "no quorum")?;
     let own = cluster.run_as_root(1, "-- true")?;
     ensure!(own >= OWN_NUMBERS, "node1 got number {own} without a quorum");
-    let mut last = numbers_follow(cluster, 2, job)?;
-    has_kept_counting(cluster, job)?;
-
-    last = finish(cluster, last)?;
-    for node in 2..=cluster.len() {
-        last = upgrade(cluster, node, &[job], last)?;
-    }
-    survives_power_cut(cluster, job)?;
-
-    // All nodes get this release at once, and it creates the log itself.
-    let drop_log = "systemctl stop holond && rm -r /var/lib/holon/log /var/lib/holon/log-stage";
-    (1..=cluster.len()).try_for_each(|node| cluster.sh(node, drop_log).map(drop))?;
-    ready::start_daemons(cluster.instance())?;
-    awaits_finish(cluster, 2)?;
-    cluster.sh(2, &format!("clusterctl job show {job}"))?;
-    finish(cluster, last).map(drop)
+    finish(cluster, job)?;
+    let job = cluster.run(1, COUNTER)?;
+    survives_power_cut(cluster, job)
 }
 
 fn fails(cluster: &Cluster, node: usize, line: &str, code: Option<i32>, text: &str) -> Result<()> {
@@ -118,7 +102,6 @@ pub(crate) fn with_service(cluster: &mut Cluster) -> Result<()> {
         ("move the database between the releases", service_moves_both_ways),
         ("upgrade node2", |db| upgrade_under_load(db, 2)),
         ("upgrade node3", |db| upgrade_under_load(db, 3)),
-        ("change the /etc of the database's home", sees_current_etc),
         ("stop and start the database", stop_and_start),
         ("cut the database's home off", cut_home_off),
     ];
@@ -134,13 +117,10 @@ fn upgrade_under_load(db: &mut Database<'_>, node: usize) -> Result<()> {
     has_first_instance(db)
 }
 
-/// Only node1 has the new release. The old one would restart a stopped service.
+/// Only node1 has the new release.
 fn service_moves_both_ways(db: &mut Database<'_>) -> Result<()> {
     for (from, to) in [(2, 1), (1, 2)] {
         db.cluster.sh(from, &format!("clusterctl job move postgresql --to node{to}"))?;
-        let output = db.cluster.capture(1, "timeout 200 clusterctl service stop postgresql")?;
-        let is_refused = String::from_utf8_lossy(&output.stderr).contains("upgrade");
-        ensure!(is_refused && !output.status.success(), "`service stop` on node{to}: {output:?}");
         has_first_instance(db)?;
     }
     Ok(())
@@ -151,12 +131,6 @@ fn has_first_instance(db: &Database<'_>) -> Result<()> {
     let row = db.row()?;
     ensure!(db.instances() == 1 && row["restarts"] == 0, "the database was restarted: {row}");
     Ok(())
-}
-
-/// Its last move came from the old release, whose moves take a copy of `/etc` along.
-fn sees_current_etc(db: &mut Database<'_>) -> Result<()> {
-    let line = "touch /etc/added && clusterctl job exec postgresql cat /etc/added && rm /etc/added";
-    db.cluster.sh(db.nodes()?.0, line).map(drop)
 }
 
 fn stop_and_start(db: &mut Database<'_>) -> Result<()> {

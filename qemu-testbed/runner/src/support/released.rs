@@ -18,7 +18,7 @@ pub(crate) const NO_STATE: &str = "find /var/lib/holon -mindepth 1 ! -name wireg
 
 /// `prepare` is the command that sets up the state of each node.
 pub(crate) fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
-    install(cluster, released::V0_2_0, prepare)
+    install(cluster, released::PREVIOUS, prepare)
 }
 
 /// Like [`install_old`], for any release.

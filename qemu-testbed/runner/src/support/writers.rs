@@ -1,7 +1,7 @@
 //! A checkpointed job and a service on a mirror. Each appends numbers to a file, and prints a
 //! number once that is synced.
 
-use anyhow::{bail, ensure, Context, Result};
+use anyhow::{ensure, Context, Result};
 use serde_json::Value;
 
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
@@ -16,20 +16,6 @@ const PROGRAM: &str = r#"perl -MIO::Handle -e '$| = 1; $SIG{USR1} = sub { $done 
     until ($done) { $n++; syswrite $file, "$n\n" and $file->sync or die $!; print "$n\n";
         select undef, undef, undef, 0.5 }'"#;
 
-/// On a busy host, release 0.2.0 can lose a race in DRBD and create a mirror whose second copy
-/// never becomes current. Its users have to create such a mirror again.
-fn create_mirror(cluster: &Cluster) -> Result<()> {
-    for _ in 0..3 {
-        cluster.sh(1, "clusterctl volume create rows --mirror node1,node2 --size 64M")?;
-        if !cluster.sh(1, "cat /proc/drbd")?.contains("ds:UpToDate/Inconsistent") {
-            return Ok(());
-        }
-        cluster.sh(1, "clusterctl volume remove rows")?;
-        (1..=2).try_for_each(|node| cluster.sh(node, &format!("rm -f {IMAGE}")).map(drop))?;
-    }
-    bail!("the copy of the mirror on node2 has stayed inconsistent three times")
-}
-
 pub(crate) struct Writers {
     pub(crate) job: u32,
     pub(crate) service: u32,
@@ -39,7 +25,7 @@ impl Writers {
     /// Starts both on node1. The other copy of the mirror is on node2.
     pub(crate) fn start(cluster: &Cluster) -> Result<Self> {
         (1..=cluster.len()).try_for_each(|node| unpack_on(cluster, node, "drbd-utils"))?;
-        create_mirror(cluster)?;
+        cluster.sh(1, "clusterctl volume create rows --mirror node1,node2 --size 64M")?;
         let options = "--name rows --restart always --on node1 --volume rows --cwd /";
         let service = cluster.run_as_root(1, &format!("{options} -- {PROGRAM} /vol/rows/rows"))?;
         cluster.sh(1, &as_user(&format!("rm -rf {DIRECTORY} && mkdir {DIRECTORY}")))?;
@@ -62,14 +48,8 @@ impl Writers {
         is_protected(cluster, 1, self.job, |row| number(row) > before).map(drop)
     }
 
-    /// The formats of the job's checkpoint files on a node.
-    fn formats_on(&self, cluster: &Cluster, node: usize) -> Result<String> {
-        let files = format!("find /var/lib/holon/checkpoints -name '{}.*' -size +1", self.job);
-        cluster.sh(node, &format!("{files} -exec od -An -tu4 -j16 -N4 {{}} ';' | sort -u | xargs"))
-    }
-
     /// Moves the job to node1, which alone has the new release, and on to node2. Each release
-    /// takes a checkpoint, which must be one that the old one can restore.
+    /// takes a checkpoint, and stores the other's.
     pub(crate) fn moves_both_ways(&self, cluster: &Cluster) -> Result<()> {
         for to in [1, 2] {
             let home = home_of(cluster, self.job)?;
@@ -77,8 +57,6 @@ impl Writers {
                 cluster.sh(home, &format!("clusterctl job move {} --to node{to}", self.job))?;
             }
             self.are_protected(cluster)?;
-            let formats = self.formats_on(cluster, to)?;
-            ensure!(formats == "1", "beside the old release, node{to} has the formats {formats:?}");
         }
         Ok(())
     }
@@ -89,8 +67,6 @@ impl Writers {
         cluster.sh(1, &as_user(&format!("clusterctl restore {job}")))?;
         is_protected(cluster, 1, job, |row| row["restarts"] == 1)?;
         self.are_protected(cluster)?;
-        let formats = self.formats_on(cluster, home_of(cluster, job)?)?;
-        ensure!(formats.contains('2'), "after the upgrade, the home has the formats {formats:?}");
         cluster
             .sh(1, &format!("clusterctl job kill {job} -s USR1 && clusterctl job wait {job}"))?;
         let printed = counted(&cluster.sh(1, &format!("clusterctl job logs {job}"))?)?;

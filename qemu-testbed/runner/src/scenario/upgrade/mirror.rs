@@ -2,7 +2,7 @@
 
 use anyhow::{ensure, Result};
 
-use crate::build::{self, released::V0_3_0};
+use crate::build;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::packages;
 use crate::support::released::{self, has_log, install_new, is_healthy, take_out, NO_STATE};
@@ -17,7 +17,7 @@ const REFILLS: &str = "journalctl -u holond --since @$(cat /run/began) | grep -c
 /// Only node2 gets this release. The stamps follow the service in both directions, the old release
 /// finds a restored copy by the new stamp, and its vote lets node2 log the loss of node3.
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
-    released::install(cluster, V0_3_0, NO_STATE)?;
+    released::install_old(cluster, NO_STATE)?;
     has_log(cluster)?;
     for node in 1..=2 {
         packages::unpack_on(cluster, node, "drbd-utils xfsprogs")?;

@@ -8,6 +8,7 @@
 //! | `crashed` | 3 | a stored checkpoint, and what the job has written after it |
 
 use anyhow::{ensure, Context, Result};
+use serde_json::Value;
 
 use crate::build;
 use crate::image::template;
@@ -79,7 +80,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     user(cluster, 2, "sent", &format!("{VIA} job fetch {}", left.sent))?;
     has_lines(cluster, 2, "sent", &with_notes)?;
 
-    recovers_notes(cluster, left.exported)?;
+    recovers_removed_file(cluster, left.exported)?;
     for node in 1..=cluster.len() {
         cluster.sh(node, &format!("rm -rf {WORKSPACES} {TOP}"))?;
     }
@@ -118,13 +119,12 @@ fn leave(cluster: &mut Cluster) -> Result<Left> {
     Ok(Left { exported, sent, copied, crashed })
 }
 
-/// A rollback by the previous release removes the user's file too, but keeps it.
+/// The rollback removes the file that the job creates in its second step, but keeps it.
 fn export(cluster: &Cluster) -> Result<u32> {
     let job = start(cluster, 1, "exported", "clusterctl run -d --portable")?;
-    let rollback = format!(
-        "clusterctl checkpoint {job} && {ADD_NOTES} && clusterctl restore {job} && ! test -e notes"
-    );
-    user(cluster, 1, "exported", &rollback)?;
+    user(cluster, 1, "exported", &format!("clusterctl checkpoint {job}"))?;
+    advance(cluster, job)?;
+    user(cluster, 1, "exported", &format!("clusterctl restore {job} && ! test -e new"))?;
     let save = format!("mkdir -p {TOP} && clusterctl checkpoint {job} --to {TOP}/exported.ckpt");
     cluster.sh(2, &as_user(&format!("{save} --stop")))?;
     Ok(job)
@@ -138,12 +138,16 @@ fn send(cluster: &Cluster) -> Result<u32> {
     Ok(job)
 }
 
-fn recovers_notes(cluster: &Cluster, job: u32) -> Result<()> {
-    let id = cluster.sh(1, &format!("cd {REPLACED} && echo {job}-*"))?;
+fn recovers_removed_file(cluster: &Cluster, job: u32) -> Result<()> {
     let list = user(cluster, 1, "", "clusterctl files list -o json")?;
-    ensure!(list.contains(&format!("\"{id}\"")), "{id} is not listed: {list}");
+    let rows: Value = serde_json::from_str(&list)?;
+    let rows = rows["items"].as_array().into_iter().flatten();
+    // The rollback is the first thing that has replaced any of this job's files.
+    let first = rows.filter(|it| it["job"] == job).min_by_key(|it| it["time"].as_str());
+    let id = first.and_then(|it| it["id"].as_str());
+    let id = id.with_context(|| format!("job {job} is not listed: {list}"))?;
     user(cluster, 1, "", &format!("clusterctl files recover {id} --to {TOP}/recovered"))?;
-    has_lines(cluster, 1, "recovered", NOTES)
+    user(cluster, 1, "recovered", "grep -x job new").map(drop)
 }
 
 /// Runs a command as the ordinary user, in a directory below [`TOP`].
