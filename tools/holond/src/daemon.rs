@@ -160,7 +160,7 @@ pub fn run() -> Result<()> {
     }
     reattach::adopt(&daemon.jobs);
     adopt::run(&daemon.jobs);
-    writes::adopt(&daemon.jobs);
+    writes::upkeep::adopt(&daemon.jobs);
     if let Some(device) = daemon.node.device.clone() {
         for slot in device.peers_up()? {
             if daemon.node.config.node(slot).is_none() {

@@ -127,7 +127,7 @@ impl JobWatchers {
 
 fn record_writes(jobs: &Arc<crate::job::Jobs>) {
     crate::job::witnesses::tick(jobs);
-    writes::tick(jobs);
+    writes::upkeep::tick(jobs);
 }
 
 /// The loop of the `tick` thread. Work that can block must not run directly on it.

@@ -51,7 +51,7 @@ pub(super) fn of_part(
     part: Option<Part<'_>>,
 ) -> Result<Candidate, Blocked> {
     let LeaveHome { job, requester, takes_files, stays_away, reset_connections, .. } = *how;
-    let _checks = checks::pause(&it.jobs, job);
+    let _checks = checks::pause(&it.jobs.checks, job);
     let mut candidate = of_job(&it.transfers, job, takes_files)?;
     match (&part, &candidate.record.group) {
         (Some(part), _) => {

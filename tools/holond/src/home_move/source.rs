@@ -59,7 +59,7 @@ pub(crate) fn leave(it: &HomeMoves, how: &LeaveHome) -> Result<JobMoved, Blocked
     // A checkpoint may have the turn.
     let turn = it.transfers.outgoing.wait_for_turn(job);
     turn.wait_for_admission();
-    let _checks = checks::pause(&it.jobs, job);
+    let _checks = checks::pause(&it.jobs.checks, job);
     let mut attempts = 0;
     loop {
         turn.report(format!("checking {}", it.node.config.name(to)));

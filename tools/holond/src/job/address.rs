@@ -5,6 +5,7 @@
 //! would take the frames of clients on the same node, and would move the address in the switches'
 //! tables.
 
+pub(super) mod holds;
 mod hook;
 mod local;
 pub(crate) mod recovery;

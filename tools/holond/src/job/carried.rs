@@ -3,7 +3,7 @@
 
 use super::environments::may_lead_out;
 use super::given::Search;
-use super::lifecycle::start::cant;
+use super::lifecycle::refusal::cant;
 use super::Jobs;
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::given::Given;

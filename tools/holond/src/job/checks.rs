@@ -1,7 +1,6 @@
 //! Tracks the commands with which the daemon checks a job's health, so that a move can keep them
 //! out of the job.
 
-use super::Jobs;
 use parking_lot::{Condvar, Mutex};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -71,19 +70,19 @@ impl Checks {
 }
 
 /// Keeps a job from being checked.
-pub(crate) struct Pause(Arc<Jobs>, u32);
+pub(crate) struct Pause(Arc<Checks>, u32);
 
 /// Ends a check that is in progress, without counting it, and prevents further ones.
-pub(crate) fn pause(jobs: &Arc<Jobs>, job: u32) -> Pause {
-    let mut table = jobs.checks.table.lock();
+pub(crate) fn pause(checks: &Arc<Checks>, job: u32) -> Pause {
+    let mut table = checks.table.lock();
     table.paused.push(job);
-    jobs.checks.changed.wait_while(&mut table, |it| it.running.contains_key(&job));
-    Pause(jobs.clone(), job)
+    checks.changed.wait_while(&mut table, |it| it.running.contains_key(&job));
+    Pause(checks.clone(), job)
 }
 
 impl Drop for Pause {
     fn drop(&mut self) {
-        let paused = &mut self.0.checks.table.lock().paused;
+        let paused = &mut self.0.table.lock().paused;
         if let Some(index) = paused.iter().position(|job| *job == self.1) {
             paused.swap_remove(index);
         }

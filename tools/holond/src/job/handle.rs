@@ -1,13 +1,21 @@
 //! The state that the modules of this folder share.
 
-use super::address::recovery;
+use super::address::holds::Holds;
+use super::checks::Checks;
 use super::init_handle::InitHandle;
 use super::inits::Inits;
-use super::lifecycle::{exec, fence, loss, lost_memory, rivals};
+use super::lent::absence::Absences;
+use super::lifecycle::exec::table::Execs;
+use super::lifecycle::fence::state::Fences;
+use super::lifecycle::loss::watch::Watch;
+use super::lifecycle::lost_memory::victims::Victims;
+use super::mirror::state::Mirror;
+use super::pids::history::History;
 use super::stdio::session::Sessions;
 use super::stdio::streams::Restartables;
 use super::supervisor::Supervisor;
-use super::{aliases, mirror, requests};
+use super::witnesses::table::Witnesses;
+use super::writes::Recorder;
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::host::ps::Commands;
@@ -25,13 +33,13 @@ pub(crate) struct Jobs {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) inits: Inits,
     pub(crate) sessions: Sessions,
-    pub(crate) execs: exec::Execs,
+    pub(crate) execs: Execs,
     pub(crate) restartables: Restartables,
     pub(crate) commands: Commands,
-    pub(crate) writes: super::writes::Recorder,
-    pub(crate) witnesses: super::witnesses::Witnesses,
-    pub(crate) absences: super::lent::Absences,
-    pub(crate) memory_victims: lost_memory::Victims,
+    pub(crate) writes: Recorder,
+    pub(crate) witnesses: Witnesses,
+    pub(crate) absences: Absences,
+    pub(crate) memory_victims: Victims,
     /// Writes back the carried directories of a job whose processes have exited. It returns false
     /// if another thread is busy with them.
     pub(crate) deliver_results: OnceLock<Box<dyn Fn(u32) -> bool + Send + Sync>>,
@@ -39,13 +47,13 @@ pub(crate) struct Jobs {
     pub(crate) create_stubs: OnceLock<CreateStubs>,
     /// Held while a login looks for its job or creates it.
     pub(super) login_turns: crate::host::turns::Turns,
-    pub(super) mirror: mirror::Mirror,
-    pub(super) pids: super::pids::History,
-    pub(crate) checks: super::checks::Checks,
+    pub(super) mirror: Mirror,
+    pub(super) pids: History,
+    pub(crate) checks: Arc<Checks>,
     supervisor: OnceLock<Arc<dyn Supervisor>>,
-    pub(super) fences: fence::Fences,
-    pub(super) address_holds: recovery::Holds,
-    pub(super) losses: loss::Watch,
+    pub(super) fences: Fences,
+    pub(super) address_holds: Holds,
+    pub(super) losses: Watch,
     pub(super) trimmed: Mutex<HashMap<u32, u64>>,
     pub(super) unaccepted: Mutex<BTreeSet<u32>>,
     /// For how many more ticks the loads of all nodes are polled.
@@ -54,39 +62,35 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
-    pub(crate) fn new(cluster: &Arc<Cluster>) -> Arc<Self> {
-        let jobs = Arc::new(Self {
+    /// The state alone. [`Self::new`] also answers requests.
+    pub(super) fn empty(cluster: &Arc<Cluster>) -> Self {
+        Self {
             node: cluster.node.clone(),
             cluster: cluster.clone(),
             inits: Inits::default(),
             sessions: Sessions::new(cluster.node.life),
-            execs: exec::Execs::default(),
+            execs: Execs::default(),
             restartables: Restartables::default(),
             commands: Commands::default(),
-            writes: super::writes::Recorder::new(&cluster.node.state_dir),
+            writes: Recorder::new(&cluster.node.state_dir),
             witnesses: Default::default(),
             absences: Default::default(),
-            memory_victims: lost_memory::Victims::default(),
+            memory_victims: Victims::default(),
             deliver_results: Default::default(),
             create_stubs: Default::default(),
             login_turns: Default::default(),
-            mirror: mirror::Mirror::default(),
+            mirror: Mirror::default(),
             pids: Default::default(),
             checks: Default::default(),
             supervisor: OnceLock::new(),
             fences: Default::default(),
-            address_holds: recovery::Holds::default(),
-            losses: loss::Watch::default(),
+            address_holds: Holds::default(),
+            losses: Watch::default(),
             trimmed: Mutex::default(),
             unaccepted: Mutex::default(),
             active_ticks: AtomicU32::default(),
             start_listener: OnceLock::new(),
-        });
-        requests::register(&jobs);
-        aliases::register(&jobs);
-        mirror::register(&jobs);
-        rivals::register(&jobs);
-        jobs
+        }
     }
 
     pub(crate) fn set_supervisor(&self, supervisor: Arc<dyn Supervisor>) {

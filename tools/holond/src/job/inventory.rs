@@ -1,7 +1,6 @@
 //! Lists the job processes on this node, counts what remains for a drain, and removes idle job
 //! namespaces.
 
-use super::lifecycle::end;
 use super::Jobs;
 use crate::cluster::nodes::load;
 use crate::host::{cgroup, ps};
@@ -164,14 +163,4 @@ fn served_sockets(jobs: &Jobs) -> Vec<String> {
         Some(format!("socket:[{inode}] is in use by {}", jobs.node.config.name(slot.parse().ok()?)))
     };
     text.lines().filter_map(name).collect()
-}
-
-/// Ends the inits of other homes' jobs that have no process here.
-pub(crate) fn tidy(jobs: &Arc<Jobs>) {
-    for job in jobs.inits.jobs() {
-        let is_home = jobs.cluster.job(job).is_some_and(|r| r.home == jobs.node.own());
-        if let Some(init) = jobs.inits.get(job).filter(|init| !is_home && init.is_empty()) {
-            end::forget_logged(jobs, job, init.instance.restarts);
-        }
-    }
 }

@@ -15,6 +15,7 @@ use crate::cluster::record::life::{Event, CURRENT_RUN};
 use crate::cluster::record::{log_path, JobRecord, JobState, LOG_DIR};
 use crate::host::tasks;
 use crate::host::time::age;
+use held_log::NOTICE;
 use held_log::{HELD_LEN_MAX, LOG_LEN_MAX};
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
@@ -41,9 +42,6 @@ const UNREAD_LEN_MAX: u64 = 2 * HELD_LEN_MAX;
 const BLOCK_LEN: u64 = 4096;
 /// The unit of `st_blocks`.
 const BLOCKS_UNIT: u64 = 512;
-/// The first line of a log whose start was discarded.
-pub(super) const NOTICE: &[u8] =
-    b"[holon: this log reached its size limit; earlier output was discarded]\n";
 /// The flags with which `fallocate` punches a hole.
 const PUNCH: FallocateFlags =
     FallocateFlags::FALLOC_FL_PUNCH_HOLE.union(FallocateFlags::FALLOC_FL_KEEP_SIZE);
@@ -157,20 +155,6 @@ fn report_dropped(jobs: &Arc<Jobs>, job: u32, limit: u64) {
         kind: EventKind::OutputDropped.into(),
         job: Some(job),
         reason: Some(reason),
-        ..EventRow::default()
-    });
-}
-
-/// Records that output of a job's terminal is missing from its log.
-pub(super) fn report_unwritten(jobs: &Jobs, job: u32, error: &io::Error) {
-    let why = format!("cannot write {} on {}: {error}", log_path(job).display(), jobs.node.name());
-    if jobs.cluster.apply((job, CURRENT_RUN), Event::LogFailed(why.clone())).is_none() {
-        return;
-    }
-    jobs.node.note(EventRow {
-        kind: EventKind::OutputDropped.into(),
-        job: Some(job),
-        reason: Some(why),
         ..EventRow::default()
     });
 }

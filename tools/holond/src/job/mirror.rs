@@ -5,7 +5,9 @@
 //! each surrogate the CPU time of its process, and has the init keep a proxy for each process that
 //! has no surrogate. A job that is entirely at home causes no requests.
 
+mod queues;
 pub(crate) mod signals;
+pub(super) mod state;
 
 use super::{inventory, Jobs};
 use crate::host::proc_status;
@@ -44,36 +46,6 @@ struct Described {
     identity: Proxied,
     user_ns: u64,
     system_ns: u64,
-}
-
-/// What the home knows of the remote processes of its jobs.
-#[derive(Default)]
-pub(super) struct Mirror {
-    /// By job, the slot of the node on which each PID was last seen.
-    seen: Mutex<BTreeMap<u32, BTreeMap<i32, u32>>>,
-    /// For each job that is older than this daemon, the nodes that have yet to describe it.
-    unsearched: Mutex<BTreeMap<u32, BTreeSet<u32>>>,
-    /// The jobs whose init has confirmed that it keeps no proxy.
-    without_proxies: Mutex<BTreeSet<u32>>,
-    signals: Arc<signals::Queues>,
-}
-
-impl Mirror {
-    /// Sends a job's init its list of proxies, unless that stays empty. Other lists are repeated,
-    /// because the init may have failed to start a proxy. `send` returns whether the init replied.
-    fn set_proxies(
-        &self,
-        job: u32,
-        processes: Vec<Proxied>,
-        send: impl FnOnce(InitRequest) -> bool,
-    ) {
-        let was_empty = self.without_proxies.lock().remove(&job);
-        let is_empty = processes.is_empty();
-        let is_current = (was_empty && is_empty) || send(InitRequest::SetProxies { processes });
-        if is_current && is_empty {
-            self.without_proxies.lock().insert(job);
-        }
-    }
 }
 
 /// Adds the handlers of this file.
@@ -218,6 +190,7 @@ fn to_proxy(
 
 #[cfg(test)]
 mod tests {
+    use super::state::Mirror;
     use super::*;
     use crate::rpc::CallError;
     use serde_json::{json, Value};

@@ -11,6 +11,7 @@ pub(crate) mod checks;
 pub(crate) mod environments;
 mod given;
 mod handle;
+mod handlers;
 pub(crate) mod init_handle;
 pub(crate) mod inits;
 pub(crate) mod inventory;

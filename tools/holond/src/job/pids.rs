@@ -9,6 +9,8 @@
 //! is among them, and has not had the job, needs only that confirmation. In any doubt, such as
 //! after a restart of either daemon, all peers are asked.
 
+pub(super) mod history;
+
 use super::requests::{ListPids, PrecedesRun};
 use super::Jobs;
 use crate::cluster::record::{JobRecord, JobState};
@@ -27,35 +29,6 @@ const ASK_TIME: Duration = Duration::from_millis(500);
 /// Only one PID is reported for each block of this size, because the init gets them all in one
 /// argument.
 const BLOCK: u32 = 64;
-/// The most jobs that [`Hosted`] remembers singly.
-const HOSTED_MAX: usize = 4096;
-
-/// What this daemon knows about the nodes that can have allocated PIDs of a job.
-#[derive(Default)]
-pub(super) struct History {
-    hosted: Mutex<Hosted>,
-    /// For the runs that began here without any PIDs, the life of each peer's daemon at that time.
-    witnesses: Mutex<BTreeMap<Instance, BTreeMap<u32, u64>>>,
-}
-
-/// The jobs for which this daemon may have created an init.
-#[derive(Default)]
-struct Hosted {
-    jobs: BTreeSet<u32>,
-    /// All jobs up to this number count as well.
-    floor: Option<u32>,
-}
-
-impl Hosted {
-    /// Adds a job, and returns whether it is certainly new.
-    fn insert(&mut self, job: u32) -> bool {
-        let is_new = Some(job) > self.floor && self.jobs.insert(job);
-        if self.jobs.len() > HOSTED_MAX {
-            self.floor = self.jobs.pop_first();
-        }
-        is_new
-    }
-}
 
 /// Called on the home after [`ask`], before a run's command is started. It must not be called for a
 /// run that is restored or arrives, because that brings PIDs of any slot with it.
@@ -216,14 +189,6 @@ mod tests {
             Ok(cluster.handlers.handle(request, Envelope { from: 1, blob: Vec::new() }))
         };
         assert!(Guest::new(1, older).finds_stray(), "the home has the previous release");
-    }
-
-    #[test]
-    fn a_forgotten_job_is_never_taken_for_new() {
-        let mut hosted = Hosted::default();
-        assert!((1..9000).all(|job| hosted.insert(job)));
-        assert_eq!(hosted.jobs.len(), HOSTED_MAX);
-        assert!((1..9000).all(|job| !hosted.insert(job)));
     }
 
     #[test]

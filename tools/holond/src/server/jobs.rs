@@ -4,7 +4,7 @@ use super::{progress, Api};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::home_move::requests::{CheckHome, GetHomeProgress, GetSharing, MoveHome};
 use crate::host::caller::Caller;
-use crate::job::lifecycle::restart::STOP_SIGNALS;
+use crate::job::lifecycle::status::STOP_SIGNALS;
 use crate::job::requests::{MarkKilled, SignalJob};
 use crate::job::writes;
 use crate::job_files::blocked::Blocked;

@@ -10,6 +10,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::service::check_paths;
 use crate::host::tasks;
 use crate::host::users::Account;
+use crate::job::lifecycle::refusal::cant;
 use crate::job::lifecycle::{end, quota, rivals, start};
 use crate::job::Jobs;
 use crate::rpc::{request, Request, ACTION_TIME};
@@ -132,7 +133,7 @@ pub(super) fn is_homeless(jobs: &Jobs, seen: &JobRecord) -> bool {
 pub(super) fn require_quorum(jobs: &Jobs) -> Result<(), ApiError> {
     match jobs.cluster.has_quorum() && agreement::sync(&jobs.cluster).is_ok() {
         true => Ok(()),
-        false => Err(start::cant("there is no quorum").fix("see `clusterctl status`")),
+        false => Err(cant("there is no quorum").fix("see `clusterctl status`")),
     }
 }
 
@@ -192,14 +193,14 @@ fn update(
     let is_running = seen.state() == JobState::Running && !is_homeless;
     let is_deferred = is_running && seen.is_in_maintenance();
     if let Some(key) = HELD_KEYS.iter().find(|key| is_deferred && updated.has(key)) {
-        return Err(start::cant(format!("its {key} cannot change during maintenance"))
+        return Err(cant(format!("its {key} cannot change during maintenance"))
             .fix("stop the service, apply the change, and begin the maintenance again"));
     }
     if updated.needs_restart {
         // A service that works must not be stopped for settings that no node can run.
         siting::for_settings(&jobs.cluster, &new, None)?;
     } else if is_running && updated.has("health") {
-        check_paths(&spec, &account).map_err(|it| start::cant(it.why).about(it.setting))?;
+        check_paths(&spec, &account).map_err(|it| cant(it.why).about(it.setting))?;
     }
     let ends_run = updated.needs_restart && is_running && !is_deferred;
     let change = |it: &mut JobRecord| {
@@ -227,8 +228,8 @@ fn check_update(jobs: &Jobs, new: &JobRecord, from: u32) -> Result<(), ApiError>
     let over_quota =
         quota::problem(jobs.cluster.state().jobs.all().filter(is_other), &new.account, new);
     if let Some(why) = over_quota.or_else(|| rivals::problem(jobs, new)) {
-        return Err(start::cant(why));
+        return Err(cant(why));
     }
     let stranger = new.account.stranger(&jobs.node.config.name(from), jobs.node.name());
-    stranger.map_or(Ok(()), |why| Err(start::cant(why).about(Setting::Uid)))
+    stranger.map_or(Ok(()), |why| Err(cant(why).about(Setting::Uid)))
 }

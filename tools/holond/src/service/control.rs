@@ -5,7 +5,7 @@ use super::runs;
 use super::settings::{amend, Updated};
 use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
-use crate::job::lifecycle::start::cant;
+use crate::job::lifecycle::refusal::cant;
 use crate::job::Jobs;
 use crate::rpc::request;
 use holon_api::service::{Health, Mode};

@@ -5,6 +5,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::service::Service;
 use crate::host::tasks;
 use crate::init::proto::InitRequest;
+use crate::job::lifecycle::status::status_code;
 use crate::job::lifecycle::{end, start};
 use crate::job::{stdio, Jobs};
 use crate::rpc::QUERY_TIME;
@@ -188,7 +189,7 @@ fn execute(
     if init.call(&kill, &[], jobs.node.time(QUERY_TIME)).is_ok() {
         jobs.checks.wait(job, pid, jobs.node.time(QUERY_TIME));
     }
-    let code = end::status_code(status.context("it timed out")?);
+    let code = status_code(status.context("it timed out")?);
     ensure!(code == 0, "exit status {code}");
     Ok(())
 }

@@ -8,7 +8,10 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::service::waits_for;
 use crate::host::{systemd, tasks};
 use crate::job::checks;
-use crate::job::lifecycle::start::{self, cant};
+use crate::job::lifecycle::refusal::cant;
+use crate::job::lifecycle::run;
+use crate::job::lifecycle::start::{self};
+use crate::job::lifecycle::status::status_code;
 use crate::job::lifecycle::{adopt, end, exec, failure, oom};
 use crate::job::{stdio, Jobs};
 use crate::rpc::QUERY_TIME;
@@ -119,7 +122,7 @@ pub(super) fn finish(jobs: &Arc<Jobs>, run: &JobRecord, reason: &str, limit: Dur
     }
     match current() {
         Some(service) if service.is_stopping => {
-            let status = end::status_code(libc::SIGTERM);
+            let status = status_code(libc::SIGTERM);
             end::handle(jobs, (job, run.restarts()), Event::Terminated { status }, None);
         }
         Some(_) if is_rolled_back => {
@@ -243,7 +246,7 @@ pub(crate) fn on_exit(jobs: &Arc<Jobs>, record: &JobRecord, pid: u32, code: i32)
     let has_forked = code == 0 && !service.is_stopping && has_leftovers(jobs, record.job);
     let why = describe_exit(record, code, has_forked);
     if !is_done && !service.is_stopping {
-        let was_killed = code == end::status_code(libc::SIGKILL);
+        let was_killed = code == status_code(libc::SIGKILL);
         let cause = was_killed.then(|| oom::collect(jobs, record.job)).flatten();
         return fail(jobs, record, cause.unwrap_or(why));
     }
@@ -278,9 +281,9 @@ fn on_exit_in_maintenance(jobs: &Arc<Jobs>, seen: &JobRecord, code: i32) {
 /// Whether a job has processes, although its init runs no command, check or `job exec`.
 fn has_leftovers(jobs: &Arc<Jobs>, job: u32) -> bool {
     let Some(init) = jobs.inits.get(job) else { return false };
-    let _checks = checks::pause(jobs, job);
+    let _checks = checks::pause(&jobs.checks, job);
     // The init reports that it is empty before it replies to a later request.
-    adopt::commands(jobs, &init).is_ok_and(|pids| pids.is_empty()) && !init.is_empty()
+    run::commands(jobs, &init).is_ok_and(|pids| pids.is_empty()) && !init.is_empty()
 }
 
 /// Names the likely mistake, if there is one. Other users can read this, so it quotes no argument.

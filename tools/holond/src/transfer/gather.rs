@@ -5,6 +5,7 @@ use super::check::PAUSE;
 use super::Transfers;
 use crate::cluster::record::JobRecord;
 use crate::cluster::table::merge;
+use crate::job::lifecycle::run;
 use crate::job::lifecycle::{end, loss};
 use crate::job::list;
 use crate::job_files::blocked::{Blocked, Cause};
@@ -36,7 +37,7 @@ pub(crate) fn processes(it: &Transfers, job: &Candidate, requester: u32) -> Resu
     until_vacant(it, job, requester, || {
         // The module keeps a tandem job at home, so a slow peer need not delay its replies.
         let is_scattered =
-            !job.record.checkpoints.tandem && end::may_run_elsewhere(&it.jobs, job.record.job);
+            !job.record.checkpoints.tandem && run::may_run_elsewhere(&it.jobs, job.record.job);
         Ok(is_scattered.then(|| "another node, or that node's holond does not reply".into()))
     })
 }

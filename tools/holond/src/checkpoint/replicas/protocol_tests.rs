@@ -24,6 +24,7 @@ use crate::cluster::requests::{ResumeJob, Resumption, TakeOver};
 use crate::cluster::Cluster;
 use crate::job::lifecycle::{end, failure};
 use crate::job::logs::held;
+use crate::job::stdio::session::record::await_outcome;
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::kernel::save::PacketMark;
 use crate::rpc::{CallError, Envelope, ACTION_TIME};
@@ -321,7 +322,7 @@ fn an_exit_is_reported_only_when_no_node_would_restart_the_job() {
     nodes.lost.lock().pop();
     end::finish_jobs(jobs);
     assert_eq!(nodes.job(0).row(config, 0).state, "ended");
-    assert_eq!(end::await_outcome(jobs, JOB, 0), Some((0, None)));
+    assert_eq!(await_outcome(&jobs.cluster, JOB, 0), Some((0, None)));
     nodes.power_off(0);
     assert!(nodes.resume(1).is_err(), "the node that has missed the exit learns of it");
     assert!(!nodes.job(1).runs_again());

@@ -6,6 +6,7 @@
 use crate::cluster::failover::lease::FENCE_TIME;
 use crate::cluster::record::JobRecord;
 use crate::cluster::requests::ForgetJob;
+use crate::job::lifecycle::run;
 use crate::job::lifecycle::{end, restart};
 use crate::job::Jobs;
 use crate::rpc::{CallError, ACTION_TIME};
@@ -18,22 +19,6 @@ use std::time::{Duration, Instant};
 /// first. TCP's backoff can delay the next retransmission by as long again.
 const HOLD_TIME: Duration = FENCE_TIME.saturating_mul(3);
 const POLL_TIME: Duration = Duration::from_millis(200);
-
-/// Until when each job must keep its namespaces in order to reset its clients.
-#[derive(Default)]
-pub(crate) struct Holds(Mutex<HashMap<u32, Instant>>);
-
-impl Holds {
-    fn current(&self) -> MutexGuard<'_, HashMap<u32, Instant>> {
-        let mut holds = self.0.lock();
-        holds.retain(|_, until| *until > Instant::now());
-        holds
-    }
-
-    pub(crate) fn contains(&self, job: u32) -> bool {
-        self.current().contains_key(&job)
-    }
-}
 
 /// Takes the addresses of a job that is not restarted, unless it has processes on other nodes.
 pub(crate) fn reset_clients(jobs: &Jobs, job: u32) {
@@ -56,14 +41,14 @@ pub(crate) fn reset_clients(jobs: &Jobs, job: u32) {
 /// Waits briefly for the job's processes on other nodes to end. The target of an interrupted move
 /// still has some until it notices the failure too, which can be later than this node.
 fn has_ended_elsewhere(jobs: &Jobs, job: u32) -> bool {
-    if !end::may_run_elsewhere(jobs, job) {
+    if !run::may_run_elsewhere(jobs, job) {
         return true;
     }
     log::info!("job {job} has lost its command; waiting for its processes on other nodes");
     let limit = Instant::now() + jobs.node.time(FENCE_TIME);
     while Instant::now() < limit {
         std::thread::sleep(jobs.node.time(POLL_TIME));
-        if !end::may_run_elsewhere(jobs, job) {
+        if !run::may_run_elsewhere(jobs, job) {
             return true;
         }
     }
@@ -73,7 +58,7 @@ fn has_ended_elsewhere(jobs: &Jobs, job: u32) -> bool {
 /// Takes the addresses for a restart, which takes at least the fence time. Without them the command
 /// would run unreachable, so this tries until it succeeds, or returns `false` if the job has ended.
 pub(crate) fn claim_for_restart(jobs: &Jobs, record: &JobRecord) -> bool {
-    while restart::is_pending(jobs, record) {
+    while run::is_pending(jobs, record) {
         let Err(error) = claim(jobs, record) else { return true };
         log::warn!("the restart of job {} waits for its addresses: {error:#}", record.job);
         std::thread::sleep(jobs.node.time(FENCE_TIME));

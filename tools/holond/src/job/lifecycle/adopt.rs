@@ -1,6 +1,7 @@
 //! Recovery after a daemon restart: reconnects to the surviving job inits, and marks the jobs
 //! without one as lost.
 
+use super::run::commands;
 use super::{end, loss, start};
 use crate::cluster::record::life::{Event, CURRENT_RUN};
 use crate::cluster::record::{JobRecord, JobState};
@@ -133,14 +134,6 @@ pub(crate) fn confirm_arrival(jobs: &Jobs, init: &InitHandle) {
     }
     if let Err(error) = init.call(&InitRequest::Arrived, &[], jobs.node.time(QUERY_TIME)) {
         log::warn!("job {job}: cannot report its arrival to its init: {error:#}");
-    }
-}
-
-/// The PIDs of the running commands that a job's init has started.
-pub(crate) fn commands(jobs: &Jobs, init: &InitHandle) -> Result<Vec<i32>> {
-    match init.call(&InitRequest::Commands, &[], jobs.node.time(QUERY_TIME))? {
-        InitReply::Commands { pids } => Ok(pids),
-        _ => anyhow::bail!("unexpected reply from the job's init"),
     }
 }
 

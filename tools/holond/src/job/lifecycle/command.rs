@@ -1,6 +1,6 @@
 //! Has a job's init start a command, and explains why it could not.
 
-use super::start::cant;
+use super::refusal::cant;
 use crate::cluster::record::JobRecord;
 use crate::host::users::Account;
 use crate::init::proto::{InitReply, InitRequest, SpawnSpec, SpawnStep};

@@ -4,9 +4,9 @@
 pub(crate) mod durable;
 mod report;
 
-pub(crate) use report::await_outcome;
-
 use super::restart::{self, Outcome};
+use super::run::{self, may_run_elsewhere};
+use super::status::{is_kill, status_code};
 use super::{adopt, exec, failure, fence, loss, lost_memory, oom, periodic};
 use crate::cluster::failover::takeover;
 use crate::cluster::record::life::{Effect, Effects, Event, CURRENT_RUN, KILLED};
@@ -24,22 +24,6 @@ use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::ProcessId;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-const SIGNAL_BASE: i32 = 128;
-
-/// Converts a wait status to the exit status that a shell would report.
-pub(crate) fn status_code(status: i32) -> i32 {
-    if libc::WIFEXITED(status) {
-        libc::WEXITSTATUS(status)
-    } else {
-        SIGNAL_BASE + libc::WTERMSIG(status)
-    }
-}
-
-/// Whether a wait status is that of a killed process, which is also that of a lost one.
-pub(super) fn is_kill(status: i32) -> bool {
-    libc::WIFSIGNALED(status) && libc::WTERMSIG(status) == libc::SIGKILL
-}
 
 /// Handles an event from a job's init on this node.
 pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent) {
@@ -140,14 +124,14 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
 /// in the foreground has none, because its client is about to report its end.
 fn has_survivors(jobs: &Jobs, job: u32) -> bool {
     jobs.cluster.job(job).is_some_and(|it| it.has_log && !it.checkpoints.is_unused())
-        && restart::is_wanted(jobs, job)
+        && run::is_wanted(jobs, job)
         && periodic::all_know_survivors(jobs)
         && has_processes(jobs, job)
 }
 
 fn has_processes(jobs: &Jobs, job: u32) -> bool {
     // The init reports that it is empty after the exit, but before it replies to a later request.
-    jobs.inits.get(job).is_some_and(|init| adopt::commands(jobs, &init).is_ok() && !init.is_empty())
+    jobs.inits.get(job).is_some_and(|init| run::commands(jobs, &init).is_ok() && !init.is_empty())
 }
 
 /// Ends a job of this home whose command has exited, if it has no process left on any node.
@@ -238,13 +222,6 @@ fn commit_end(jobs: &Jobs, seen: &JobRecord) -> bool {
     };
     let needs_majority = has_survived && has_quorum;
     emptied.is_some_and(|it| !needs_majority || takeover::is_accepted(&jobs.cluster, &it))
-}
-
-/// Whether another node has processes of a job, or does not reply. A dead node has none.
-pub(crate) fn may_run_elsewhere(jobs: &Jobs, job: u32) -> bool {
-    let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
-    let replies = jobs.cluster.call_each(&peers, &HasProcesses { job }, QUERY_TIME);
-    replies.into_iter().any(|(_, reply)| !matches!(reply, Ok(false) | Err(CallError::Down)))
 }
 
 /// Passes an event of a run of this home to its state machine, replicates the record, and performs
@@ -489,18 +466,19 @@ pub(crate) fn finish_jobs(jobs: &Arc<Jobs>) {
     restart::roll_back_overdue(jobs);
 }
 
+/// Ends the inits of other homes' jobs that have no process here.
+pub(crate) fn end_idle_guests(jobs: &Arc<Jobs>) {
+    for job in jobs.inits.jobs() {
+        let is_home = jobs.cluster.job(job).is_some_and(|r| r.home == jobs.node.own());
+        if let Some(init) = jobs.inits.get(job).filter(|init| !is_home && init.is_empty()) {
+            forget_logged(jobs, job, init.instance.restarts);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn statuses_as_a_shell_tells_them() {
-        assert_eq!(status_code(0), 0);
-        assert_eq!(status_code(7 << 8), 7);
-        assert_eq!(status_code(9), 137);
-        assert_eq!(status_code(11 | 0x80), 139);
-        assert_eq!(status_code(245 << 8), holon_api::EXIT_NODE_LOST);
-    }
 
     #[test]
     fn a_late_kill_leaves_the_status_alone() {

@@ -1,6 +1,10 @@
 //! `clusterctl job exec`: starts another command in a job's namespaces on its home.
 
+pub(in crate::job) mod table;
+
 use super::start::{self, Started};
+use super::status::is_kill;
+use super::status::status_code;
 use super::{end, loss};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
@@ -23,52 +27,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
-
-/// Matches the exits that job inits report with the sessions of these commands.
-#[derive(Default)]
-pub(crate) struct Execs(Mutex<Table>);
-
-#[derive(Default)]
-struct Table {
-    running: HashMap<ProcessId, Command>,
-    /// How many commands are being started.
-    starting: usize,
-    /// The exits that were reported meanwhile. One may be that of a command whose PID is not known
-    /// yet.
-    early: HashMap<ProcessId, i32>,
-}
-
-struct Command {
-    session: Arc<Session>,
-    /// What the job had lost before the command began.
-    lost_before: LossRow,
-}
-
-impl Command {
-    fn new(session: &Arc<Session>, record: &JobRecord) -> Self {
-        Self { session: session.clone(), lost_before: record.lost().cloned().unwrap_or_default() }
-    }
-}
-
-impl Execs {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock()
-    }
-
-    /// Whether one of them runs in a job.
-    pub(crate) fn runs_in(&self, job: u32) -> bool {
-        self.table().running.keys().any(|process| process.job == job)
-    }
-
-    /// The command of a session, while it runs.
-    pub(crate) fn process_of(&self, session: u64) -> Option<ProcessId> {
-        self.table()
-            .running
-            .iter()
-            .find(|(_, it)| it.session.id == session)
-            .map(|(process, _)| *process)
-    }
-}
+use table::Command;
 
 /// Starts a command in a job whose home is this node.
 pub(crate) fn start(
@@ -202,7 +161,7 @@ pub(super) fn job_killed(jobs: &Arc<Jobs>, job: u32) {
     jobs.execs.table().running.retain(|process, command| {
         if process.job == job {
             let (jobs, session) = (jobs.clone(), command.session.clone());
-            let (status, note) = (end::status_code(libc::SIGKILL), "the job was ended".into());
+            let (status, note) = (status_code(libc::SIGKILL), "the job was ended".into());
             tasks::spawn(move || session.finish(&jobs, status, Some(note)));
         }
         process.job != job
@@ -214,12 +173,12 @@ fn finish(jobs: &Arc<Jobs>, command: Command, process: ProcessId, status: i32) {
     let jobs = jobs.clone();
     tasks::spawn(move || {
         let record = || jobs.cluster.job(process.job);
-        if end::is_kill(status) || record().is_some_and(|it| !it.keeps_status()) {
+        if is_kill(status) || record().is_some_and(|it| !it.keeps_status()) {
             loss::collect(&jobs, process.job);
         }
         let (status, note) = match record() {
             Some(record) => outcome(&record, command.lost_before, process.pid, status),
-            None => (end::status_code(status), None),
+            None => (status_code(status), None),
         };
         command.session.finish(&jobs, status, note);
     });
@@ -230,8 +189,8 @@ fn finish(jobs: &Arc<Jobs>, command: Command, process: ProcessId, status: i32) {
 fn outcome(record: &JobRecord, before: LossRow, pid: u32, status: i32) -> (i32, Option<String>) {
     let mut processes = record.lost().map(|it| it.processes.clone()).unwrap_or_default();
     processes.retain(|it| !before.processes.contains(it));
-    let is_lost = end::is_kill(status) && record.has_lost(pid);
-    let code = end::status_code(status);
+    let is_lost = is_kill(status) && record.has_lost(pid);
+    let code = status_code(status);
     if processes.is_empty() || !is_lost && record.keeps_status() {
         return (code, None);
     }

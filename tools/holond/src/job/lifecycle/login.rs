@@ -3,7 +3,9 @@
 //! The job provides only the namespaces and the cgroup. Each login is a child of its init, with
 //! the environment, limits and credentials of its own caller.
 
-use super::start::{self, cant, Started};
+use super::refusal::cant;
+use super::refusal::check_not_cordoned;
+use super::start::{self, Started};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
 use crate::job::stdio::session::Client;
@@ -22,7 +24,7 @@ pub(crate) fn start(
     client: Option<Client>,
     fds: Vec<OwnedFd>,
 ) -> Result<Started, ApiError> {
-    if !is_plain(&spec) || fds.len() != 3 {
+    if !start::is_plain_login(&spec) || fds.len() != 3 {
         return Err(cant("a login needs three standard streams, and takes no options"));
     }
     let turn = jobs.login_turns.of(account.uid);
@@ -39,13 +41,6 @@ pub(crate) fn start(
         ending = Some(record.job);
     }
     start::start(jobs, spec, account, client, fds)
-}
-
-/// Whether a request has no option that would apply to the user's later logins.
-pub(super) fn is_plain(spec: &RunSpec) -> bool {
-    let RunSpec { argv, env, cwd, umask, limits, login, inherited, .. } = spec.clone();
-    let plain = RunSpec { balance: Some(true), ..RunSpec::default() };
-    *spec == RunSpec { argv, env, cwd, umask, limits, login, inherited, ..plain }
 }
 
 /// The job of a user's logins. If there are two, the older one is ending.
@@ -70,7 +65,7 @@ fn join(
     let Some(init) = jobs.inits.get(job) else { return Ok(None) };
     let Some(_starting) = init.admission.begin() else { return Ok(None) };
     // Overlapping logins would keep the job alive, and the node from being drained.
-    start::check_not_cordoned(jobs).map_err(|ApiError { why, .. }| {
+    check_not_cordoned(jobs).map_err(|ApiError { why, .. }| {
         cant(format!("{why}; `clusterctl job exec {job} CMD` reaches your earlier logins"))
     })?;
     start::set_env(jobs, &mut spec, record);
@@ -109,8 +104,8 @@ mod tests {
     #[test]
     fn a_login_imposes_nothing_on_the_next() {
         let mut spec = RunSpec { login: true, balance: Some(true), ..RunSpec::default() };
-        assert!(is_plain(&spec));
+        assert!(start::is_plain_login(&spec));
         spec.resources.cpu_percent = Some(1);
-        assert!(!is_plain(&spec));
+        assert!(!start::is_plain_login(&spec));
     }
 }

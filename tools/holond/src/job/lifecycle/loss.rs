@@ -8,6 +8,7 @@
 pub(crate) mod orphans;
 #[cfg(test)]
 mod tests;
+pub(in crate::job) mod watch;
 
 use super::{end, lost_memory};
 use crate::cluster::record::life::{Event, CURRENT_RUN};
@@ -30,18 +31,6 @@ use std::time::{Duration, Instant};
 
 /// The pause between attempts to reach a home.
 const RETRY_TIME: Duration = Duration::from_millis(500);
-
-/// What this node keeps in memory about losses.
-#[derive(Default)]
-pub(crate) struct Watch {
-    /// Held while a file of unreported losses is read or changed.
-    files: Mutex<()>,
-    /// The jobs whose losses a thread is reporting.
-    reporting: Mutex<BTreeSet<u32>>,
-    /// The jobs whose processes may have left this node. The others need no [`CollectLosses`].
-    spread: Mutex<BTreeSet<u32>>,
-    orphans: orphans::Watch,
-}
 
 /// Notes that a process of a job may have left this node.
 pub(crate) fn note_departure(jobs: &Arc<Jobs>, job: u32) {

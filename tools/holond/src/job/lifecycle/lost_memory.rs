@@ -5,7 +5,10 @@
 //! remembers its victims, and the home asks all nodes when a restartable command has crashed.
 //! Unlike [`super::loss`], that also works with release 0.3.0.
 
+pub(in crate::job) mod victims;
+
 use super::restart;
+use super::run;
 use crate::host::cgroup::Instance;
 use crate::job::requests::HasLostMemory;
 use crate::job::Jobs;
@@ -21,42 +24,6 @@ const EVENT_TIME: Duration = Duration::from_secs(1);
 /// An access to a lost page raises `SIGBUS`. If the page is part of the stack or of a signal
 /// handler, the process gets `SIGSEGV` instead, and a crash handler often ends with `abort`.
 const CRASH_SIGNALS: [i32; 3] = [libc::SIGBUS, libc::SIGSEGV, libc::SIGABRT];
-
-/// Stands for all processes of a job in [`HasLostMemory`]. Only release 0.3.0 asks for it.
-const ANY_PID: u32 = 0;
-
-/// PIDs by the run of their job, since a later run may use the same PIDs again.
-type ByRun = BTreeMap<Instance, BTreeSet<u32>>;
-
-/// The processes on this node that have accessed a lost page.
-#[derive(Default)]
-pub(crate) struct Victims {
-    by_run: Mutex<ByRun>,
-    added: Condvar,
-}
-
-impl Victims {
-    fn by_run(&self) -> MutexGuard<'_, ByRun> {
-        self.by_run.lock()
-    }
-
-    /// Adds a victim, and forgets those of the runs that are no longer on this node.
-    fn add(&self, run: Instance, pid: u32, is_present: impl Fn(Instance) -> bool) {
-        let mut by_run = self.by_run();
-        by_run.retain(|run, _| is_present(*run));
-        by_run.entry(run).or_default().insert(pid);
-        self.added.notify_all();
-    }
-
-    /// Whether a process is a victim, or becomes known as one within `time`.
-    fn contains(&self, run: Instance, pid: u32, time: Duration) -> bool {
-        let is_among = |pids: &BTreeSet<u32>| pid == ANY_PID || pids.contains(&pid);
-        let is_known = |by_run: &ByRun| by_run.get(&run).is_some_and(is_among);
-        let mut by_run = self.by_run();
-        self.added.wait_while_for(&mut by_run, |it| !is_known(it), time);
-        is_known(&by_run)
-    }
-}
 
 fn current_run(jobs: &Jobs, job: u32) -> Option<Instance> {
     jobs.inits.get(job).map(|init| init.instance)
@@ -88,7 +55,7 @@ fn is_crash(status: i32) -> bool {
 /// On the home: whether a command that ended with wait status `status` is restartable, and crashed
 /// after an access to a lost page.
 pub(crate) fn needs_restart(jobs: &Jobs, process: ProcessId, status: i32) -> bool {
-    is_crash(status) && restart::is_wanted(jobs, process.job) && is_victim_anywhere(jobs, process)
+    is_crash(status) && run::is_wanted(jobs, process.job) && is_victim_anywhere(jobs, process)
 }
 
 /// Asks all nodes. On the job's home, it takes [`EVENT_TIME`] to return `false`.
@@ -102,36 +69,11 @@ fn is_victim_anywhere(jobs: &Jobs, process: ProcessId) -> bool {
 mod tests {
     use super::*;
 
-    const FIRST: Instance = Instance { job: 3, restarts: 0 };
-    const SECOND: Instance = Instance { job: 3, restarts: 1 };
-
     #[test]
     fn only_a_death_by_a_crash_signal_counts() {
         const CORE_DUMPED: i32 = 0x80;
         assert!(is_crash(libc::SIGBUS) && is_crash(libc::SIGSEGV | CORE_DUMPED));
         assert!(!is_crash(libc::SIGKILL) && !is_crash(libc::SIGTERM));
         assert!(!is_crash(0) && !is_crash((128 + libc::SIGBUS) << 8));
-    }
-
-    #[test]
-    fn a_victim_belongs_to_one_run_and_is_forgotten_with_it() {
-        let victims = Victims::default();
-        let known = |run| [7, 8].map(|pid| victims.contains(run, pid, Duration::ZERO));
-        victims.add(FIRST, 7, |_| true);
-        assert_eq!([FIRST, SECOND].map(known), [[true, false], [false, false]]);
-        let has_any = |run| victims.contains(run, ANY_PID, Duration::ZERO);
-        assert_eq!([FIRST, SECOND].map(has_any), [true, false]);
-        victims.add(SECOND, 8, |run| run == SECOND);
-        assert_eq!([FIRST, SECOND].map(known), [[false, false], [false, true]]);
-    }
-
-    #[test]
-    fn a_request_waits_for_a_late_event() {
-        let victims = Victims::default();
-        std::thread::scope(|scope| {
-            let request = scope.spawn(|| victims.contains(FIRST, 7, Duration::from_secs(600)));
-            victims.add(FIRST, 7, |_| true);
-            assert!(request.join().expect("no panic"));
-        });
     }
 }

@@ -1,7 +1,7 @@
 //! Admits jobs whose checkpoints the cluster stores.
 
+use super::refusal::{cant, check_not_cordoned};
 use super::rivals;
-use super::start::{cant, check_not_cordoned};
 use crate::cluster::record::JobRecord;
 use crate::job::Jobs;
 use holon_api::request::RunSpec;

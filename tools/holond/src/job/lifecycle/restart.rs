@@ -1,6 +1,8 @@
 //! Restarts a job's command at its home, after a process or its memory was lost with another
 //! node. If the home itself fails, [`crate::cluster::failover::takeover`] restarts the job instead.
 
+use super::run::{is_pending, is_same_run, is_wanted, may_run_elsewhere};
+use super::status::{status_code, STOP_SIGNALS};
 use super::{end, failure, start};
 use crate::cluster::failover::lease::FENCE_TIME;
 use crate::cluster::record::{JobRecord, JobState};
@@ -15,9 +17,6 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The signals that end a job on request. `SIGHUP` and `SIGQUIT` often ask for a reload or a dump.
-pub(crate) const STOP_SIGNALS: [i32; 6] =
-    [libc::SIGINT, libc::SIGTERM, libc::SIGKILL, libc::SIGABRT, libc::SIGBUS, libc::SIGSEGV];
 const POLL_TIME: Duration = Duration::from_millis(200);
 
 /// The result of [`attempt`].
@@ -42,26 +41,6 @@ pub(crate) fn note_signal(jobs: &Jobs, job: u32, signal: i32) {
 /// the restart that the client is waiting for.
 pub(crate) fn signal_without_command(jobs: &Jobs, job: u32, signal: i32) {
     note_signal(jobs, job, if signal == libc::SIGHUP { libc::SIGTERM } else { signal });
-}
-
-/// Whether a job is restartable, has not ended, and has not been told to end.
-pub(crate) fn is_wanted(jobs: &Jobs, job: u32) -> bool {
-    let is_restartable = |it: JobRecord| it.restart == Restart::Exec && !it.state().is_over();
-    jobs.cluster.job(job).is_some_and(is_restartable)
-        && !jobs.inits.get(job).is_some_and(|init| init.stop_requested.load(Ordering::Acquire))
-}
-
-/// Whether the job is still in the restart that began with `record`. During the waits it can be
-/// ended, or fenced and taken over, even by this node.
-fn is_same_run(jobs: &Jobs, record: &JobRecord) -> bool {
-    let run = |it: &JobRecord| (it.home, it.restarts());
-    let current = jobs.cluster.job(record.job);
-    current.is_some_and(|it| it.state() == JobState::Starting && run(&it) == run(record))
-}
-
-/// Whether the restart that began with `record` is to continue.
-pub(crate) fn is_pending(jobs: &Jobs, record: &JobRecord) -> bool {
-    is_same_run(jobs, record) && is_wanted(jobs, record.job)
 }
 
 /// Restarts a job that has lost its command, `pid`, or another process.
@@ -120,7 +99,7 @@ pub(super) fn has_work_to_repeat(record: &JobRecord, status: i32) -> bool {
 /// died of signal n. `SIGKILL` does not count, because `timeout` passes that of a lost child on.
 fn is_interrupt(status: i32) -> bool {
     let signals = [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM];
-    signals.map(end::status_code).contains(&end::status_code(status))
+    signals.map(status_code).contains(&status_code(status))
 }
 
 /// Repeats the rollbacks that a start or a move has prevented.
@@ -164,7 +143,7 @@ fn end_old_run(jobs: &Jobs, record: &JobRecord) -> bool {
     let job = record.job;
     let is_empty_here = || jobs.inits.get(job).is_none_or(|init| init.is_empty());
     let mut is_logged = false;
-    while !is_empty_here() || end::may_run_elsewhere(jobs, job) {
+    while !is_empty_here() || may_run_elsewhere(jobs, job) {
         if !is_pending(jobs, record) {
             return false;
         }

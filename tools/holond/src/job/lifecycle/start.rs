@@ -1,6 +1,7 @@
 //! Starts a job on its home.
 
 pub(crate) use super::command::spawn;
+use super::refusal::{cant, check_not_cordoned};
 use super::{command, end, login, logout, periodic, quota, rivals};
 use crate::cluster::agreement::{number, upgrade};
 use crate::cluster::nodes::load;
@@ -57,10 +58,6 @@ impl Started {
         let granted = spec.inherited.as_ref().map(|it| it.granted()).unwrap_or_default();
         Self { process, session, granted }
     }
-}
-
-pub(crate) fn cant(why: impl std::fmt::Display) -> ApiError {
-    ApiError::new(Code::RunFailed, "cannot start the job", why)
 }
 
 /// Starts a job whose home is this node.
@@ -161,15 +158,6 @@ pub(crate) fn with_new_record<T>(
     result
 }
 
-pub(super) fn check_not_cordoned(jobs: &Jobs) -> Result<(), ApiError> {
-    let cordoned = jobs.cluster.state().cordons.why(jobs.node.own()).cloned();
-    if let Some(reason) = cordoned {
-        return Err(cant(format!("{} is cordoned: {reason}", jobs.node.name()))
-            .fix("choose another node with --on or --via, or `clusterctl uncordon` this one"));
-    }
-    Ok(())
-}
-
 /// Fails if another job has the name or an address of this new one.
 fn check_unique(jobs: &Jobs, record: &JobRecord) -> Result<(), ApiError> {
     if let Some(why) = rivals::problem(jobs, record) {
@@ -234,7 +222,7 @@ pub(crate) fn record(jobs: &Jobs, job: u32, spec: &RunSpec, account: &Account) -
         both_fence: false,
         stays_away: false,
         workspace: workspace::of(spec),
-        is_login: spec.login && login::is_plain(spec),
+        is_login: spec.login && is_plain_login(spec),
         reset_connections: spec.reset_connections,
         // Workers start at home, where they would exceed limits that were chosen for fewer.
         node_cpus: spec.node_cpus || !spec.resources.is_unlimited(),
@@ -447,4 +435,11 @@ fn set_cluster_env(jobs: &Jobs, spec: &mut RunSpec, record: &JobRecord) {
     if count > own && !record.node_cpus {
         env.set_count(count);
     }
+}
+
+/// Whether a login's request has no option that would apply to the user's later logins.
+pub(super) fn is_plain_login(spec: &RunSpec) -> bool {
+    let RunSpec { argv, env, cwd, umask, limits, login, inherited, .. } = spec.clone();
+    let plain = RunSpec { balance: Some(true), ..RunSpec::default() };
+    *spec == RunSpec { argv, env, cwd, umask, limits, login, inherited, ..plain }
 }

@@ -12,6 +12,9 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
+/// The first line of a log whose start was discarded.
+pub(in crate::job) const NOTICE: &[u8] =
+    b"[holon: this log reached its size limit; earlier output was discarded]\n";
 /// The size limit of any job's log.
 pub(super) const LOG_LEN_MAX: u64 = 16 << 20;
 /// Held output must not be discarded, so a job is stopped when it has this much.

@@ -1,7 +1,8 @@
 //! Reads the log of a detached job on its home, for `clusterctl job logs`.
 
+use super::final_log;
+use super::held_log::NOTICE;
 use super::held_log::{self, LOG_LEN_MAX};
-use super::{final_log, NOTICE};
 use crate::cluster::record::checkpoints::LogMark;
 use crate::cluster::record::{log_path, JobRecord, JobState};
 use crate::job::Jobs;

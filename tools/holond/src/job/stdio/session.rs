@@ -10,6 +10,7 @@
 
 mod handover;
 mod input;
+pub(crate) mod record;
 mod stops;
 mod table;
 #[cfg(test)]
@@ -19,9 +20,8 @@ pub(crate) use table::Sessions;
 
 use super::{fd_store, DaemonEnds};
 use crate::host::{sys, tasks};
-use crate::job::lifecycle::end;
-use crate::job::requests::DeliverOutput;
-use crate::job::{logs, Jobs};
+use crate::job::Jobs;
+use crate::rpc::request;
 use handover::InputGate;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, WindowSize};
@@ -247,7 +247,7 @@ impl Session {
             let got = self.read(&mut from, &mut buffer);
             let log_error = self.log_error.lock().take();
             if let Some(error) = log_error {
-                logs::report_unwritten(jobs, self.job, &error);
+                record::report_unwritten(&jobs.cluster, self.job, &error);
             }
             if got == 0 {
                 return;
@@ -303,7 +303,7 @@ impl Session {
         let unread = self.report_input(jobs);
         let outcome = match self.is_exec() {
             true => Some((status, None)),
-            false => end::await_outcome(jobs, self.job, status),
+            false => record::await_outcome(&jobs.cluster, self.job, status),
         };
         let Some((mut status, results)) = outcome else {
             return self
@@ -410,3 +410,12 @@ pub(crate) enum SessionOutput {
         again: bool,
     },
 }
+
+/// Carries a job's output to the client's node. The data is in the blob.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DeliverOutput {
+    /// The receiver's ID of the session.
+    pub(crate) session: u64,
+    pub(crate) output: SessionOutput,
+}
+request!(DeliverOutput => ());

@@ -8,6 +8,7 @@ use crate::cluster::record::life::Event;
 use crate::cluster::record::JobRecord;
 use crate::host::tasks;
 use crate::job::lent;
+use crate::job::lifecycle::status::status_code;
 use crate::job::lifecycle::{end, failure};
 use crate::job_files::carry::restore::Files;
 use crate::job_files::Progress;
@@ -76,7 +77,7 @@ pub(super) fn take_back(it: &Lending, loan: &Loan, reason: &str, detail: Option<
         let last = record.checkpoints.last.as_ref().context("it has no checkpoint");
         let finished = last.and_then(|last| {
             let reader = copies::obtain(&it.cluster, job, last, progress)?;
-            finish(it, loan, (&record, &reader), end::status_code(signal), progress)
+            finish(it, loan, (&record, &reader), status_code(signal), progress)
         });
         if let Err(error) = finished {
             log::warn!("cannot keep the files of job {job}: {error:#}");

@@ -60,24 +60,3 @@ pub(super) fn confirm_overdue(jobs: &Arc<Jobs>) {
         confirm(jobs, job, None);
     }
 }
-
-/// Waits until the client of a job's command may learn of its exit with `status`, and returns what
-/// to tell it. Returns `None` if the run has been lost instead, and the job may be restarted.
-pub(crate) fn await_outcome(jobs: &Jobs, job: u32, status: i32) -> Option<(i32, Option<String>)> {
-    let news = jobs.cluster.state().jobs.watch();
-    while let Some(record) = jobs.cluster.job(job) {
-        if record.is_unconfirmed() || record.is_delivering() {
-            news.recv().ok()?;
-            continue;
-        }
-        let is_ours = record.home == jobs.node.own() || record.has_just_moved();
-        return match record.state() {
-            JobState::Finishing | JobState::Ended | JobState::Lost if is_ours => {
-                Some(record.outcome())
-            }
-            _ if record.restart == Restart::Exec => None,
-            _ => Some((status, None)),
-        };
-    }
-    Some((status, None))
-}

@@ -8,6 +8,7 @@ use super::{is_answered, is_current};
 use crate::cluster::record::life::{Event, CURRENT_RUN, NAMED_MAX};
 use crate::host::tasks;
 use crate::job::init_handle::InitHandle;
+use crate::job::lifecycle::run;
 use crate::job::lifecycle::{adopt, end};
 use crate::job::requests::ReportOrphans;
 use crate::job::{inventory, Jobs};
@@ -22,27 +23,6 @@ use std::time::Duration;
 
 /// The interval between searches, while there is a reason for them.
 const SEARCH_TIME: Duration = Duration::from_millis(500);
-
-/// What this node has told the homes of its guests.
-#[derive(Default)]
-pub(super) struct Watch {
-    state: Mutex<State>,
-    /// Ends the pause before the next search.
-    hurry: Condvar,
-    /// For each job, held from a search until the home has its result, which keeps them in order.
-    turns: crate::host::turns::Turns,
-}
-
-#[derive(Default)]
-struct State {
-    /// The jobs that may have gained an orphan.
-    due: BTreeSet<u32>,
-    /// The jobs whose home may list orphans on this node, and which, if that is known.
-    told: BTreeMap<u32, Option<Vec<u32>>>,
-    has_thread: bool,
-    /// Whether the next search is not to wait.
-    is_urgent: bool,
-}
 
 /// Has a job searched soon, if it is a guest. It does not block.
 pub(crate) fn review(jobs: &Arc<Jobs>, job: u32) {
@@ -124,7 +104,7 @@ fn update(jobs: &Arc<Jobs>, job: u32) -> bool {
     let tell = |pids: &Vec<u32>| {
         let request = ReportOrphans { job, run: init.instance.restarts, pids: pids.clone() };
         // Orphans that were killed together with their init, as in a shutdown, have not finished.
-        adopt::commands(jobs, &init).is_ok()
+        run::commands(jobs, &init).is_ok()
             && is_answered(jobs.cluster.call(init.home, &request, QUERY_TIME))
     };
     let known = found.filter(|pids| Some(pids) == told.as_ref() || tell(pids));

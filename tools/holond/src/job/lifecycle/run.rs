@@ -1,0 +1,46 @@
+//! Questions about the current run of a job.
+
+use crate::cluster::record::{JobRecord, JobState};
+use crate::init::proto::{InitReply, InitRequest};
+use crate::job::init_handle::InitHandle;
+use crate::job::requests::HasProcesses;
+use crate::job::Jobs;
+use crate::rpc::{CallError, QUERY_TIME};
+use anyhow::Result;
+use holon_api::request::Restart;
+use std::sync::atomic::Ordering;
+
+/// Whether a job is restartable, has not ended, and has not been told to end.
+pub(crate) fn is_wanted(jobs: &Jobs, job: u32) -> bool {
+    let is_restartable = |it: JobRecord| it.restart == Restart::Exec && !it.state().is_over();
+    jobs.cluster.job(job).is_some_and(is_restartable)
+        && !jobs.inits.get(job).is_some_and(|init| init.stop_requested.load(Ordering::Acquire))
+}
+
+/// Whether the job is still in the restart that began with `record`. During the waits it can be
+/// ended, or fenced and taken over, even by this node.
+pub(super) fn is_same_run(jobs: &Jobs, record: &JobRecord) -> bool {
+    let run = |it: &JobRecord| (it.home, it.restarts());
+    let current = jobs.cluster.job(record.job);
+    current.is_some_and(|it| it.state() == JobState::Starting && run(&it) == run(record))
+}
+
+/// Whether the restart that began with `record` is to continue.
+pub(crate) fn is_pending(jobs: &Jobs, record: &JobRecord) -> bool {
+    is_same_run(jobs, record) && is_wanted(jobs, record.job)
+}
+
+/// Whether another node has processes of a job, or does not reply. A dead node has none.
+pub(crate) fn may_run_elsewhere(jobs: &Jobs, job: u32) -> bool {
+    let peers: Vec<u32> = jobs.cluster.state().up.iter().copied().collect();
+    let replies = jobs.cluster.call_each(&peers, &HasProcesses { job }, QUERY_TIME);
+    replies.into_iter().any(|(_, reply)| !matches!(reply, Ok(false) | Err(CallError::Down)))
+}
+
+/// The PIDs of the running commands that a job's init has started.
+pub(crate) fn commands(jobs: &Jobs, init: &InitHandle) -> Result<Vec<i32>> {
+    match init.call(&InitRequest::Commands, &[], jobs.node.time(QUERY_TIME))? {
+        InitReply::Commands { pids } => Ok(pids),
+        _ => anyhow::bail!("unexpected reply from the job's init"),
+    }
+}
