@@ -26,6 +26,8 @@ struct Rules<'a> {
     /// Whether a cycle must stay in one folder. It cannot where subfolders use their parent's
     /// state.
     confines_cycles: bool,
+    /// Folders, each with the most files that a cycle through it may have.
+    cycle_limits: &'a [(&'a str, usize)],
 }
 
 impl Rules<'_> {
@@ -84,7 +86,14 @@ fn check_against<'a>(files: &'a [File], rules: &Rules<'a>) -> Vec<Offence> {
             !points_up
         });
     }
-    for cycle in confines_cycles.then(|| graph.cycles()).into_iter().flatten() {
+    let cycles = graph.cycles();
+    for (folder, max) in rules.cycle_limits {
+        let is_in_folder = |cycle: &&Vec<&str>| cycle.iter().any(|it| it.starts_with(folder));
+        for cycle in cycles.iter().filter(is_in_folder).filter(|cycle| cycle.len() > *max) {
+            push(ORDER, format!("more than {max} files form a cycle: {}", cycle.join(" ")));
+        }
+    }
+    for cycle in cycles.iter().filter(|_| confines_cycles) {
         let edges = graph.edges.iter().filter(|(a, b)| cycle.contains(a) && cycle.contains(b));
         for (from, to) in edges.filter(|(from, to)| graph.folder(from) != graph.folder(to)) {
             push(&graph.files[from].path, format!("uses {to} in a cycle that crosses folders"));

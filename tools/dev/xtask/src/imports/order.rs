@@ -9,6 +9,7 @@ pub(super) const CRATES: &[Rules<'_>] = &[
         layers: MODULE,
         exceptions: MODULE_EXCEPTIONS,
         confines_cycles: true,
+        cycle_limits: &[],
     },
     Rules {
         root: "kernel-mod/shim/linux/",
@@ -16,6 +17,7 @@ pub(super) const CRATES: &[Rules<'_>] = &[
         layers: &[("", "module fd+fs+mm+net+task base")],
         exceptions: &[],
         confines_cycles: true,
+        cycle_limits: &[],
     },
     Rules {
         root: "tools/holond/src/",
@@ -23,6 +25,7 @@ pub(super) const CRATES: &[Rules<'_>] = &[
         layers: DAEMON,
         exceptions: DAEMON_EXCEPTIONS,
         confines_cycles: false,
+        cycle_limits: &[("job/", 10)],
     },
 ];
 

@@ -4,7 +4,14 @@ fn offences(sources: &[(&str, &str)], exceptions: &[(&str, &str)]) -> Vec<String
     let file = |(name, text): &(&str, &str)| File::new(&format!("src/{name}.rs"), text);
     let files: Vec<_> = sources.iter().map(file).collect();
     let layers = &[("", "high low")];
-    let rules = Rules { root: "src/", is_c: false, layers, exceptions, confines_cycles: true };
+    let rules = Rules {
+        root: "src/",
+        is_c: false,
+        layers,
+        exceptions,
+        confines_cycles: true,
+        cycle_limits: &[("low/", 3)],
+    };
     let found = check_against(&files, &rules);
     found.into_iter().map(|offence| offence.what).collect()
 }
@@ -44,6 +51,16 @@ fn a_cycle_must_stay_in_one_folder() {
 }
 
 #[test]
+fn a_cycle_has_a_limited_size() {
+    let ring = |last| {
+        let steps = [("low/a", "use super::b;"), ("low/b", "use super::c;"), ("low/c", last)];
+        offences(&[&steps[..], &[("low/d", "use super::a;")]].concat(), &[])
+    };
+    assert!(ring("use super::a;").is_empty());
+    assert_eq!(ring("use super::d;"), ["more than 3 files form a cycle: low/a low/b low/c low/d"]);
+}
+
+#[test]
 fn calls_in_c_follow_the_same_rules() {
     let offences = |sources: &[(&str, &str, &str)]| {
         let file = |(name, head, body): &(&str, &str, &str)| {
@@ -51,8 +68,14 @@ fn calls_in_c_follow_the_same_rules() {
         };
         let files: Vec<_> = sources.iter().map(file).collect();
         let layers = &[("", "fs+net base")];
-        let rules =
-            Rules { root: "c/", is_c: true, layers, exceptions: &[], confines_cycles: true };
+        let rules = Rules {
+            root: "c/",
+            is_c: true,
+            layers,
+            exceptions: &[],
+            confines_cycles: true,
+            cycle_limits: &[],
+        };
         Vec::from_iter(check_against(&files, &rules).into_iter().map(|offence| offence.what))
     };
     let a = ("fs/a", "struct file *a(int one,\n\t       int two)", "b();");
