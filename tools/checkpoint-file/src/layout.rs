@@ -24,11 +24,6 @@ pub enum Format {
     Pieces = 2,
 }
 
-impl Format {
-    /// The first cluster version that reads [`Self::Pieces`].
-    pub const PIECES_VERSION: u32 = 10;
-}
-
 /// The start of the first block.
 #[repr(C)]
 #[derive(FromBytes, IntoBytes, Immutable)]

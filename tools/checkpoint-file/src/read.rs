@@ -111,14 +111,6 @@ impl Reader {
         Ok(Commit::new(self.len, trailer.digest.get()))
     }
 
-    /// Whether a node of cluster version 9 would take it for damaged because of the size of its
-    /// sections, or refuse it because of their format.
-    pub fn needs_version_10(&self) -> bool {
-        let is_whole = |(it, _): (Header, bool)| it.version.get() <= Format::Whole as u32;
-        layout::sections_len(&self.index) > layout::SECTIONS_LEN_PORTABLE
-            || !self.record(0).is_ok_and(is_whole)
-    }
-
     /// The file, which may have later checkpoints too.
     pub fn file(&self) -> &File {
         &self.file

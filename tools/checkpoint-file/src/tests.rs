@@ -216,9 +216,7 @@ fn with_section_of(len: u64) -> Result<Reader> {
 
 #[test]
 fn long_sections_are_verified_anywhere_and_parsed_where_they_fit() -> Result<()> {
-    assert!(!with_section_of(1 << 20)?.needs_version_10());
     let (long, too_long) = (with_section_of(257 << 20)?, with_section_of(1 << 50)?);
-    assert!(long.needs_version_10());
     long.section::<Content>("data")?;
     let error = too_long.section::<Content>("data").expect_err("no node has that much memory");
     assert!(error.to_string().contains("this node's memory allows"), "{error}");
@@ -287,7 +285,6 @@ fn a_section_in_pieces_grows_by_its_changes_and_is_read_whole() -> Result<()> {
     for (commit, lines) in all {
         let reader = Reader::open(file.try_clone()?, Some(&commit), &|_, _| ())?;
         assert_eq!(reader.section::<Vec<String>>("lines")?, lines);
-        assert!(reader.needs_version_10());
     }
     Ok(())
 }

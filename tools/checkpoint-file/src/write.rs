@@ -115,11 +115,6 @@ impl Writer {
         self.written + self.pending.len() as u64
     }
 
-    /// The format that its header names.
-    pub fn format(&self) -> Format {
-        self.format
-    }
-
     /// Whether the sink has failed. Further checkpoints then need a new file.
     pub fn is_broken(&self) -> bool {
         self.is_broken

@@ -130,7 +130,7 @@ pub fn run() -> Result<()> {
     if config.asks_for_nfs {
         log::warn!("{}: {}", config::PATH, config::NFS_NOTICE);
     }
-    teardown::clean_up_nfs();
+    refuse_old_exports(&OLD_EXPORTS.map(Path::new))?;
     roaming::restore(&config, Path::new(STATE_DIR));
     let (device, tunnel) = match connect(&config) {
         Ok((device, tunnel)) => (Ok(device), tunnel),
@@ -265,6 +265,16 @@ fn plug_in(config: &Config, device: &Device) -> Result<Tunnel> {
 pub(crate) mod tests {
     use super::*;
 
+    #[test]
+    fn the_exports_of_the_first_release_prevent_a_start() -> Result<()> {
+        let list = tempfile::NamedTempFile::new()?;
+        let absent = list.path().with_extension("absent");
+        refuse_old_exports(&[&absent])?;
+        let error = refuse_old_exports(&[&absent, list.path()]).expect_err("it is refused");
+        assert!(error.to_string().contains("install release 0.2.0 first"), "{error}");
+        Ok(())
+    }
+
     /// Node 1 of three, without a module. It stores nothing.
     pub(crate) fn daemon() -> Arc<Daemon> {
         daemon_of(3)
@@ -319,4 +329,17 @@ pub(crate) mod tests {
         handled.sort_unstable();
         assert_eq!(declared, handled);
     }
+}
+
+/// The lists with which release 0.1.0 has exported `/` to the other nodes.
+const OLD_EXPORTS: [&str; 2] = ["/etc/exports.d/holon.exports", "/run/holon/exports"];
+
+/// Releases 0.2.0 and 0.3.0 withdraw these exports, which would otherwise stay unnoticed.
+fn refuse_old_exports(lists: &[&Path]) -> Result<()> {
+    let Some(list) = lists.iter().find(|it| it.exists()) else { return Ok(()) };
+    anyhow::bail!(
+        "release 0.1.0 has exported this machine's files with {}; install release 0.2.0 first, or \
+         remove that file and run `exportfs -r`",
+        list.display()
+    )
 }

@@ -15,7 +15,6 @@ pub(crate) const ALL: &[Scenario] = &[
     long("trust-names", names),
     long("trust-limits", limits),
     long("trust-leave", leave),
-    long("trust-old-exports", old_exports),
     long("trust-confinement", confinement::run),
     long("trust-encryption", encryption::run),
 ];
@@ -161,62 +160,6 @@ fn limits(cluster: &mut Cluster) -> Result<()> {
         })?;
     }
     Ok(())
-}
-
-/// Recreates what the NFS mode of release 0.1.0 set up, next to an export of the administrator.
-const NFS_MODE: &str = r#"set -e
-options=rw,async,no_root_squash,no_subtree_check,crossmnt,fsid=0
-mkdir -p /etc/exports.d /etc/nfs.conf.d /run/holon/home/node2.0
-echo "/ 10.77.0.1/32($options) 10.77.0.2/32($options)" >/run/holon/exports
-ln -sf /run/holon/exports /etc/exports.d/holon.exports
-printf '[nfsd]\ngrace-time=10\nlease-time=10\n' >/etc/nfs.conf.d/holon.conf
-systemctl restart nfs-server
-exportfs -i -o ro,fsid=99 10.77.0.3/32:/srv
-modprobe nfsv4
-echo N >/sys/module/nfsv4/parameters/directory_delegations
-: >/run/holon/directory-delegations
-systemd-run -q --collect --unit old-mount -p Type=notify -p NotifyAccess=all unshare -m sh -c \
-    'mount -t nfs4 10.77.0.1:/ /run/holon/home/node2.0 && systemd-notify --ready && exec sleep 1000'
-cp /etc/holon/nodes.toml /root/nodes.toml
-sed -i -e '/^files *=/d' -e '/^\[holon\]/a files = "nfs"' /etc/holon/nodes.toml
-"#;
-
-/// A node that is upgraded from the NFS mode loses Holon's exports and mounts, but no others, and
-/// serves its jobs' files through holonfs.
-fn old_exports(cluster: &mut Cluster) -> Result<()> {
-    let exported = || cluster.sh(1, "cut -f1 /var/lib/nfs/etab | sort | xargs");
-    let mounted = || {
-        cluster.sh(
-            1,
-            "grep -c /run/holon/home /proc/$(systemctl show -P MainPID old-mount)/mounts; true",
-        )
-    };
-    cluster.sh(1, "systemctl stop holond")?;
-    cluster.sh(1, NFS_MODE)?;
-    ensure!(exported()? == "/ / /srv" && mounted()? == "1", "the old state was not recreated");
-    let said = cluster.sh(1, "holond check /etc/holon/nodes.toml")?;
-    ensure!(said.contains("selects holonfs"), "holond check says: {said}");
-
-    cluster.sh(1, "systemctl start holond")?;
-    ensure!(exported()? == "/srv", "still exported: {}", exported()?);
-    ensure!(mounted()? == "0", "another node's root is still mounted");
-    for path in ["/etc/exports.d/holon.exports", "/etc/nfs.conf.d/holon.conf", "/run/holon/home"] {
-        cluster.sh(1, &format!("test ! -e {path} && test ! -L {path}"))?;
-    }
-    cluster.sh(1, "grep -q Y /sys/module/nfsv4/parameters/directory_delegations")?;
-    let said = cluster.sh(1, "journalctl --sync; journalctl -u holond -n 40 -o cat")?;
-    ensure!(said.contains("selects holonfs"), "the journal says: {said}");
-
-    cluster.sees_up(1, cluster.len())?;
-    let job = cluster.run(1, "-- sleep 1001")?;
-    cluster.migrate(&cluster.find(1, job, "sleep")?, 2)?;
-    let root = cluster.sh(2, "findmnt -n -o FSTYPE -N $(pgrep -n -x sleep) /")?;
-    ensure!(root == "holonfs", "the job's root on node2 is {root}");
-    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
-    cluster.ended(1, job, SOON)?;
-    cluster
-        .sh(1, "cp /root/nodes.toml /etc/holon/ && systemctl stop old-mount nfs-server")
-        .map(drop)
 }
 
 /// A job outlives its home's daemon, and `holond leave` refuses to remove Holon while it runs.

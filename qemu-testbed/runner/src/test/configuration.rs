@@ -44,7 +44,7 @@ const UNPACKAGED: &str = "
     swap-round-trip swap-small-pages-fallback swap-two-copies threads-discard threads-discard-huge
     threads-map threads-scan threads-served tree-drain tree-kept-away tree-killed tree-moved-on
     tree-numbers tree-scattered tree-signals tree-split tree-stuck trust-callers trust-confinement
-    trust-encryption trust-leave trust-limits trust-names trust-old-exports upgrade-mirror
+    trust-encryption trust-leave trust-limits trust-names upgrade-mirror
     upgrade-release upgrade-results upgrade-service upgrade-without-log vfork-refused volume-care
     volume-disk volume-io-error volume-mirror wireguard
 ";

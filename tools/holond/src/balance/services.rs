@@ -66,7 +66,6 @@ impl Services {
     }
 
     pub(crate) fn start(self: &Arc<Self>) -> std::io::Result<()> {
-        crate::job_files::etc::replace_copies(&self.jobs);
         let services = self.clone();
         std::thread::Builder::new().name("siting".into()).spawn(move || services.run()).map(drop)
     }

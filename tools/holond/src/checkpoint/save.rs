@@ -354,10 +354,6 @@ impl Attempt<'_> {
         if !is_same || !has_command {
             return Err(changed());
         }
-        if self.options.audience == Audience::Cluster {
-            // Any node may have to restore it.
-            terminal::inner::check_nodes(&self.it.transfers, &self.job, |_| true)?;
-        }
         if self.options.audience == Audience::User && record.account.uid != 0 {
             let links = self.job.links()?;
             check_dumpable(&frozen.manifests).and_then(|()| check_modes(&links)).map_err(

@@ -160,25 +160,16 @@ fn of_target(it: &HomeMoves, job: &Candidate, how: &LeaveHome) -> Result<(), Blo
         _ if !it.cluster.is_up(to) => Some(format!("{name} is down")),
         Some(reason) => Some(format!("{name} is cordoned: {reason}")),
         None if refuses_guests => Some(format!("{name} takes no guests")),
-        None => (job.record.uses_home_disk() && job.record.stays_away && is_older(it, to))
-            .then(|| format!("{name} runs an older release, which would send the job back")),
+        None => None,
     };
     problem.map_or(Ok(()), |why| Err(Blocked::new(Cause::Target, why)))?;
     let (record, nfs) = (job.record.clone(), job.nfs.clone());
-    terminal::inner::check_nodes(&it.transfers, job, |slot| slot == to)?;
     let files = if how.is_checked { Vec::new() } else { libraries::required(&it.files, job)? };
     it.files.ask_target(to, &OfferHome { record, nfs, files, ports: ports::of_job(job)? }, &[])?;
     if job.record.files != Location::Portable {
         disk_node::check(&it.files, job, to)?;
     }
     Ok(())
-}
-
-/// Whether the node in this slot runs release 0.2.0.
-pub(super) fn is_older(it: &HomeMoves, slot: u32) -> bool {
-    const FIRST_VERSION: u32 = 10;
-    let version = it.cluster.state().loads.get(&slot).and_then(|it| it.version.parse().ok());
-    version.is_some_and(|it: u32| it < FIRST_VERSION)
 }
 
 #[cfg(test)]

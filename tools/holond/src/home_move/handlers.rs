@@ -31,9 +31,9 @@ pub(super) fn register(handle: &Arc<HomeMoves>) {
     handlers.add(handle, |_, _: OfferGroup, _| Ok(()));
     handlers.add(handle, |it, CheckLeave(how), _| Ok(check_leave(it, &how)));
     handlers.add(handle, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
-    handlers.add(handle, |it, CheckHome { job, to, requester, reset_connections }, envelope| {
+    handlers.add(handle, |it, CheckHome { job, to, requester, reset_connections }, _| {
         let how = MoveHome { job, to, requester, reset_connections }.into();
-        let ports = check_leave(it, &how).map(|found| ports_for(it, envelope.from, found.ports));
+        let ports = check_leave(it, &how).map(|found| Some(found.ports).filter(|it| !it.is_empty()));
         Ok(ports.map_err(|stays| stays.of(job)))
     });
     handlers.add(handle, |it, HandOverResults { job, to }, _| {
@@ -72,25 +72,4 @@ fn belongings(job: Candidate) -> Result<Belongings, Blocked> {
     let places = job.software.places.iter().map(|it| it.path.to_lossy());
     let carries = job.plan.map(|plan| plan.summary().into_iter().chain(places).collect());
     Ok(Belongings { carries: carries.unwrap_or_default(), ports })
-}
-
-/// The reply to [`CheckHome`] in a form that the node in `slot` can parse.
-fn ports_for(it: &HomeMoves, slot: u32, ports: Vec<String>) -> Option<Vec<String>> {
-    (!ports.is_empty() && !check::is_older(it, slot)).then_some(ports)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::ports_for;
-    use crate::cluster::nodes::load::NodeInfo;
-
-    #[test]
-    fn the_previous_release_gets_no_ports() {
-        let it = crate::daemon::tests::daemon().home_moves.clone();
-        for (version, gets_them) in [("9", false), ("10", true)] {
-            let info = NodeInfo { version: version.into(), ..NodeInfo::default() };
-            it.cluster.state().loads.insert(1, info);
-            assert_eq!(ports_for(&it, 1, vec!["tcp 0.0.0.0:80".into()]).is_some(), gets_them);
-        }
-    }
 }

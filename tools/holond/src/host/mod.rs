@@ -15,7 +15,6 @@ pub(crate) mod ipc;
 pub(crate) mod logind;
 pub(crate) mod meminfo;
 pub(crate) mod mounts;
-pub(crate) mod nfs_cleanup;
 pub(crate) mod planted;
 pub(crate) mod proc_status;
 pub(crate) mod ps;

@@ -144,38 +144,6 @@ fn has_mount_below_etc(table: &str) -> bool {
     table.lines().filter_map(|line| line.split(' ').nth(4)).any(|it| it.starts_with("/etc/"))
 }
 
-/// Gives this node's `/etc` to the services that release 0.2.0 has moved here with a copy.
-pub(crate) fn replace_copies(jobs: &Jobs) {
-    let mut ours = jobs.cluster.state().jobs.alive_at(jobs.node.own());
-    ours.retain(|it| it.is_service() && it.account.sandbox.is_none());
-    for init in ours.iter().filter_map(|it| jobs.inits.get(it.job)) {
-        if let Err(error) = replace_copy(init.pid, init.pidfd()) {
-            log::warn!("job {} keeps its copy of /etc: {error:#}", init.instance.job);
-        }
-    }
-}
-
-/// The copy stays mounted underneath, so that the files which are open there keep their paths.
-fn replace_copy(pid: i32, init: BorrowedFd<'_>) -> Result<()> {
-    let process = PathBuf::from(format!("/proc/{pid}"));
-    let root = process.join("root");
-    if !below(&root, CONFIGURATION.path).join("etc").exists() {
-        return Ok(());
-    }
-    let etc = mount::open_tree(CWD, "/etc", CLONE | OpenTreeFlags::AT_RECURSIVE)?;
-    sys::make_read_only(Path::new(&format!("/proc/self/fd/{}", etc.as_raw_fd())), true)?;
-    in_namespace_of(init, || {
-        mount::move_mount(&etc, "", CWD, "/etc", MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
-        Ok(mount::mount_change(
-            "/etc",
-            MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
-        )?)
-    })?;
-    // A move would take the new mount for one that the job has made.
-    fs::write(below(&root, MOUNT_TABLE), fs::read(process.join("mountinfo"))?)?;
-    in_namespace_of(init, || Ok(mount::unmount(CONFIGURATION.path, UnmountFlags::DETACH)?))
-}
-
 /// Does `work` on a thread that has entered the mount namespace of an init.
 fn in_namespace_of<T: Send>(
     init: BorrowedFd<'_>,

@@ -5,7 +5,7 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
 use crate::config::{self, Config};
 use crate::host::cgroup::{self, Instance};
-use crate::host::{nfs_cleanup, systemd};
+use crate::host::systemd;
 use crate::job::lifecycle::logout;
 use crate::kernel::module;
 use crate::{job_files, volume, wireguard};
@@ -44,38 +44,10 @@ impl Remaining {
         let names = self.busy.iter().map(name).collect::<Vec<_>>().join(", ");
         (!names.is_empty()).then_some(names)
     }
-
-    /// Whether any of them may have processes on other nodes that need this machine's files.
-    fn has_own(&self, own: u32) -> bool {
-        let is_guest = |i: &Instance| self.records.get(&i.job).is_some_and(|r| r.home != own);
-        // Its first process has exited, and all of the rest may be on other nodes.
-        let is_finishing = |r: &JobRecord| r.home == own && r.state() == JobState::Finishing;
-        !self.busy.iter().all(is_guest) || self.records.values().any(is_finishing)
-    }
-}
-
-/// Removes the remains of the NFS mode, unless the module from before the upgrade still runs jobs
-/// that may be using the exports from other nodes.
-pub(crate) fn clean_up_nfs() {
-    let has_own_jobs = || {
-        let left = Remaining::look();
-        // An error in nodes.toml must not take the files away from running jobs.
-        let own = Config::load(Path::new(config::PATH)).map(|config| config.own);
-        own.map_or(!left.busy.is_empty(), |own| left.has_own(own))
-    };
-    if nfs_cleanup::has_exports() && wireguard::still_talks() && has_own_jobs() {
-        log::warn!(
-            "Holon's old NFS exports are kept, because running jobs may be using them; \
-                    restart holond when those jobs have ended"
-        );
-    } else {
-        nfs_cleanup::run();
-    }
 }
 
 /// Runs after the daemon has stopped: logs what keeps running, or unloads the module at shutdown.
 pub fn ended() -> Result<()> {
-    clean_up_nfs();
     job_files::remove_write_traces();
     if let Some(names) = Remaining::look().names() {
         log::warn!("still running without holond: {names}");

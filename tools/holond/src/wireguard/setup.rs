@@ -2,7 +2,6 @@
 
 use super::{command, diagnose, key, plan, query, Problem, INTERFACE};
 use crate::config::{Config, Encryption};
-use crate::host::nfs_cleanup;
 use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, File};
@@ -149,7 +148,6 @@ pub fn take_down() -> anyhow::Result<()> {
     if let Some(bound) = Bound::parse(&fs::read_to_string(BOUND).unwrap_or_default()) {
         anyhow::bail!("the module is still bound to {}: unload it first", bound.text());
     }
-    nfs_cleanup::run();
     remove()?;
     Ok(())
 }

@@ -244,30 +244,14 @@ fn can_extend(cluster: &Cluster, job: &JobRecord, chain: &Chain) -> bool {
     let slack = if job.checkpoints.tandem { TANDEM_SLACK_LEN } else { SLACK_LEN };
     chain.seed.as_ref().or(job.checkpoints.last.as_ref()).is_some_and(|last| {
         last.file == chain.file
-            && (chain.writer.format() == Format::Whole || reads_pieces(cluster) != Some(false))
             && chain.writer.len() <= last.total_bytes.saturating_mul(2).saturating_add(slack)
             && disk::has(&cluster.node, job.job, last)
     })
 }
 
-/// Whether all other nodes can restore [`Format::Pieces`], if that is known. One that is down
-/// counts with the release that this daemon has last seen there.
-fn reads_pieces(cluster: &Cluster) -> Option<bool> {
-    let (mut others, own) = (cluster.all_up(), cluster.node.own());
-    others.retain(|slot| *slot != own);
-    let state = cluster.state();
-    let version = |slot: &u32| state.versions.get(slot)?.parse::<u32>().ok();
-    let members = state.versions.keys().filter(|it| cluster.node.config.node(**it).is_some());
-    match members.filter_map(version).any(|it| it < Format::PIECES_VERSION) {
-        true => Some(false),
-        false => others.iter().all(|slot| version(slot).is_some()).then_some(true),
-    }
-}
-
 fn begin(cluster: &Arc<Cluster>, job: &JobRecord) -> Result<Chain> {
     let (file, sink) = Bounded::create(cluster, job)?;
-    let format = if reads_pieces(cluster) == Some(true) { Format::Pieces } else { Format::Whole };
-    let writer = Writer::with_format(Box::new(sink), format);
+    let writer = Writer::with_format(Box::new(sink), Format::Pieces);
     let writer = writer.inspect_err(|_| disk::cut(&cluster.node, job.job, file, 0))?;
     Ok(Chain { file, writer, memo: Default::default(), seed: None })
 }
@@ -442,20 +426,4 @@ pub(super) fn repair(
     }
     ensure!(is_complete || errors.is_empty(), "{}", errors.join("; "));
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::reads_pieces;
-
-    #[test]
-    fn an_older_node_counts_while_it_is_down() {
-        let cluster = crate::daemon::tests::daemon().cluster.clone();
-        cluster.state().peer_up(1);
-        assert_eq!(reads_pieces(&cluster), None);
-        cluster.state().versions.insert(1, "10".into());
-        assert_eq!(reads_pieces(&cluster), Some(true));
-        cluster.state().versions.insert(2, "9".into());
-        assert_eq!(reads_pieces(&cluster), Some(false));
-    }
 }

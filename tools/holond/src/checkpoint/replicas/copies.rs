@@ -198,26 +198,6 @@ pub(crate) fn obtain(
     Err(missing)
 }
 
-/// Refuses a holder unless its release is known to read the checkpoint's sections.
-fn check_readable(cluster: &Cluster, to: u32, source: &File, stored: &Stored) -> Result<()> {
-    let is_new = |version: &str| version.parse().is_ok_and(|it: u32| it >= Format::PIECES_VERSION);
-    let is_known = cluster.state().versions.get(&to).is_some_and(|it| is_new(it));
-    let commit = Commit { len: stored.len, digest: stored.digest.clone() };
-    let open = || Reader::open_received(source.try_clone()?, &commit);
-    if is_known || !open().is_ok_and(|reader| reader.needs_version_10()) {
-        return Ok(());
-    }
-    // A node that has just come up has not reported its version yet.
-    let info =
-        cluster.call(to, &GetLoad, QUERY_TIME).map_err(|error| failed(cluster, to, error))?;
-    ensure!(
-        is_new(&info.version),
-        "{}: its release of Holon cannot read this checkpoint; upgrade it",
-        cluster.node.config.name(to)
-    );
-    Ok(())
-}
-
 /// Sends this node's copy of a checkpoint to a node that has its first `start` bytes.
 pub(super) fn send(
     cluster: &Cluster,
@@ -249,7 +229,6 @@ fn transfer(
 ) -> Result<()> {
     let (file, end, name) = (stored.file, stored.len, cluster.node.config.name(to));
     let source = File::open(disk::path(&cluster.node, job, file))?;
-    check_readable(cluster, to, &source, stored)?;
     let put = |offset: u64, blob: &[u8]| {
         ensure!(
             cluster.job(job).is_none_or(|it| it.state() != JobState::Ended),
@@ -314,38 +293,4 @@ pub(crate) fn place(
     let succeeds = |slot: &u32| provide(*slot).map_err(|it| errors.push(format!("{it:#}"))).is_ok();
     let holders = nodes.into_iter().filter(succeeds).take(COPIES).collect();
     (holders, errors)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::rpc::Envelope;
-    use holon_checkpoint_file::Writer;
-
-    #[test]
-    fn pieces_go_only_to_a_node_that_is_known_to_read_them() -> Result<()> {
-        let [cluster, peer] =
-            [0, 1].map(|it| crate::daemon::tests::daemon_in(3, it).cluster.clone());
-        // It has no module, and so reports no version.
-        let deliver = move |_: u32, request: &[u8], blob: &[u8]| -> Result<_, CallError> {
-            Ok(peer.handlers.handle(request, Envelope { from: 0, blob: blob.into() }))
-        };
-        assert!(cluster.fake_peers.set(Box::new(deliver)).is_ok());
-        cluster.state().peer_up(1);
-        for (format, version, is_sent) in [
-            (Format::Whole, None, true),
-            (Format::Pieces, None, false),
-            (Format::Pieces, Some("9"), false),
-            (Format::Pieces, Some("10"), true),
-        ] {
-            let file = tempfile::tempfile()?;
-            let mut writer = Writer::with_format(Box::new(file.try_clone()?), format)?;
-            let Commit { len, digest } = writer.commit()?;
-            cluster.state().versions.extend(version.map(|it| (1, it.to_owned())));
-            let result =
-                check_readable(&cluster, 1, &file, &Stored { len, digest, ..Stored::default() });
-            assert_eq!(result.is_ok(), is_sent, "{format:?} for {version:?}");
-        }
-        Ok(())
-    }
 }

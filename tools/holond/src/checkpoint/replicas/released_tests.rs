@@ -49,7 +49,6 @@ fn a_takeover_finds_both_checkpoints_of_a_stream() {
             let stored = stored.as_ref().expect("intact");
             assert_eq!((stored.number, &stored.holders[..]), (number, &[0, 1][..]));
             let reader = disk::verify(&node, JOB, stored, &drop).expect("read").expect("intact");
-            assert!(reader.needs_version_10());
             assert_eq!(reader.section::<Vec<String>>("listing").expect("read"), listing(number));
             let content: Content = reader.section("memory").expect("read");
             assert_eq!(reader.load(&content, 100).expect("read"), memory(number));

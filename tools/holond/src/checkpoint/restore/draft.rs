@@ -76,27 +76,6 @@ pub(crate) fn check(
     Ok(saved.processes.cpu())
 }
 
-/// Checks the processes of a handover to a node of cluster version 9, which examines their sockets
-/// and registers only after they have been killed here.
-pub(crate) fn check_for_older_node(
-    it: &Checkpoints,
-    writer: &Writer,
-    job: &JobRecord,
-) -> Result<()> {
-    let draft = writer.draft()?;
-    let processes = Processes::with_connections(&draft, job.job, Some(job.main_pid()))?;
-    ensure!(
-        !processes
-            .images
-            .frozen
-            .iter()
-            .flat_map(|it| &it.threads.0)
-            .any(|it| it.xstate.has_tiles()),
-        "a thread has AMX tiles loaded, which the target's older release cannot restore"
-    );
-    processes.check(device(it)?, &draft, &job.account)
-}
-
 /// A running job can be larger than any restore of it, because it swaps, or because its processes
 /// share the pages that they have inherited.
 fn check_size(needed: u64, limit: Option<u64>, largest_node: u64) -> Result<()> {

@@ -23,8 +23,6 @@ use std::time::Duration;
 /// Shared memory is copied again before the freeze while a pass sends more than this.
 const SETTLED_LEN_MAX: u64 = 256 << 10;
 const PASSES_MAX: u32 = 3;
-/// The first cluster version whose `CheckProcesses` covers threads and sockets.
-const CHECKS_THREADS_VERSION: u32 = 10;
 
 /// The file on the new home.
 struct Remote {
@@ -117,8 +115,7 @@ impl<'a> Handover<'a> {
             finish_copy(root)?;
             steps.note("files and shared memory");
             let saved = save::processes(job, (&saving, &frozen), false, &mut self.writer, progress);
-            let checked = saved.and_then(|()| self.check_in_place_of_target());
-            let commit = checked.and_then(|()| self.writer.commit());
+            let commit = saved.and_then(|()| self.writer.commit());
             steps.note("private memory");
             commit.map_err(|error| self.blocked(error))
         })?;
@@ -138,15 +135,6 @@ impl<'a> Handover<'a> {
         it.files.ask_target(to, &ResumeProcesses { job: number }, &[])?;
         steps.note("resume");
         Ok(frozen.since.elapsed())
-    }
-
-    fn check_in_place_of_target(&self) -> Result<()> {
-        let Self { it, job, to, writer, .. } = self;
-        let version = it.cluster.state().loads.get(to).and_then(|it| it.version.parse().ok());
-        if version.is_some_and(|it: u32| it >= CHECKS_THREADS_VERSION) {
-            return Ok(());
-        }
-        draft::check_for_older_node(&it.checkpoints, writer, &job.record)
     }
 
     fn blocked(&self, error: anyhow::Error) -> Blocked {

@@ -11,30 +11,8 @@ use crate::transfer::Transfers;
 use std::fs;
 use std::path::Path;
 
-/// The first cluster version that restores them.
-const VERSION_MIN: u32 = 10;
 /// The most sessions that a drain names for one job.
 const NAMED_MAX: usize = 4;
-
-/// Refuses a job with such terminals if one of the chosen nodes could not restore them.
-pub(crate) fn check_nodes(
-    it: &Transfers,
-    job: &Candidate,
-    is_chosen: impl Fn(u32) -> bool,
-) -> Result<(), Blocked> {
-    let is_older = |version: &str| version.parse().is_ok_and(|it: u32| it < VERSION_MIN);
-    let older = {
-        let state = it.cluster.state();
-        let mut chosen = state.loads.iter().filter(|(slot, _)| is_chosen(**slot));
-        chosen.find(|(_, info)| is_older(&info.version)).map(|(slot, _)| *slot)
-    };
-    let Some(name) = older.map(|slot| it.node.config.name(slot)) else { return Ok(()) };
-    if !job.links()?.iter().flat_map(fs::read_link).any(|path| is_master(&path)) {
-        return Ok(());
-    }
-    let why = format!("{name} runs an older release, which cannot restore the job's terminals");
-    Err(Blocked::new(Cause::Target, why).fix(format!("upgrade Holon on {name}")))
-}
 
 /// The commands with which a user attaches to the `tmux` and `screen` sessions of a job.
 pub(crate) fn attach_commands(jobs: &Jobs, job: u32) -> Vec<String> {
