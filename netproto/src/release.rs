@@ -11,13 +11,15 @@ pub const PAGES: u32 = 10;
 pub const PROGRESS: u32 = 10;
 
 /// The first version that restores the orphans of a tree in groups and sessions of their own.
+/// Only for cluster version 10.
 pub const COMPANIONS: u32 = 11;
 
 /// The first version that knows [`crate::msg::file::Op::RECALL`] and
-/// [`crate::msg::process::Scope::MEMBERS`].
+/// [`crate::msg::process::Scope::MEMBERS`]. Only for cluster version 10.
 pub const RECALLS: u32 = 11;
 
 /// The first version that restores a zombie in a process group which it has joined.
+/// Only for cluster version 10.
 pub const ZOMBIE_GROUPS: u32 = 11;
 
 /// The first version that supports rolling upgrades.
@@ -30,9 +32,22 @@ pub fn are_compatible(one: u32, other: u32) -> bool {
     one == other || one.abs_diff(other) == 1 && one.min(other) >= FIRST_ROLLING
 }
 
+/// The release that a node of the cluster version `older` has to install next, if that is known. A
+/// node cannot skip a release while it stays in its cluster.
+#[must_use]
+pub fn after(older: u32) -> Option<&'static str> {
+    const NAMES: [&str; (VERSION - FIRST_ROLLING - 1) as usize] = ["0.2.0", "0.3.0"];
+    NAMES.get(usize::try_from(older.checked_sub(FIRST_ROLLING)?).ok()?).copied()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_is_too_old_has_a_next_release() {
+        assert_eq!([7, 8, 9, 10].map(after), [None, Some("0.2.0"), Some("0.3.0"), None]);
+    }
 
     #[test]
     fn only_neighbours_work_together() {

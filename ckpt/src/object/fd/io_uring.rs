@@ -101,7 +101,7 @@ pub struct IoUring {
 }
 
 impl IoUring {
-    /// Whether release 0.3.0 can restore it.
+    /// Whether release 0.3.0 can restore it. Only for cluster version 10.
     pub fn is_basic(&self) -> bool {
         self.setup_flags & !SETUP_FLAGS == 0 && self.settings == Settings::default()
     }

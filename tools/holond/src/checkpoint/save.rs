@@ -110,6 +110,7 @@ pub(crate) struct Saved {
     /// The software that a restore needs, unless it is exported.
     pub(crate) trees: Option<Vec<Wanted>>,
     /// Whether release 0.3.0 would refuse it, because it could not provide that.
+    /// Only for cluster version 10.
     pub(crate) is_marked: bool,
 }
 

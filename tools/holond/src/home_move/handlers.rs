@@ -33,7 +33,8 @@ pub(super) fn register(handle: &Arc<HomeMoves>) {
     handlers.add(handle, |it, ConfirmHome { job }, _| Ok(source::confirm(it, job)));
     handlers.add(handle, |it, CheckHome { job, to, requester, reset_connections }, _| {
         let how = MoveHome { job, to, requester, reset_connections }.into();
-        let ports = check_leave(it, &how).map(|found| Some(found.ports).filter(|it| !it.is_empty()));
+        let ports =
+            check_leave(it, &how).map(|found| Some(found.ports).filter(|it| !it.is_empty()));
         Ok(ports.map_err(|stays| stays.of(job)))
     });
     handlers.add(handle, |it, HandOverResults { job, to }, _| {

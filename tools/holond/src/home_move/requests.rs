@@ -81,6 +81,7 @@ pub(crate) struct CheckTogether(pub(crate) LeaveTogether);
 request!(CheckTogether => Result<Vec<(u32, Belongings)>, Blocked>);
 
 /// Asks whether the receiver can give jobs one copy. Release 0.3.0 does not know this.
+/// Only for cluster version 10.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct OfferGroup;
 request!(OfferGroup => ());

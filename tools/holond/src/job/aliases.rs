@@ -28,6 +28,7 @@ pub(super) fn copy_from_home(jobs: &Jobs, record: &JobRecord) -> Result<()> {
     let aliases = match jobs.cluster.call(record.home, &GetAliases { job: record.job }, QUERY_TIME)
     {
         // The previous release does not know the request, and has no aliases.
+        // Only for cluster version 10.
         Err(CallError::Refused(_)) => return Ok(()),
         reply => reply.context("cannot get the job's inode numbers from its home")?,
     };

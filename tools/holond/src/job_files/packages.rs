@@ -55,7 +55,7 @@ enum Content {
     Other,
 }
 
-/// Checks the node in slot `to`, which runs release 0.3.0.
+/// Checks the node in slot `to`, which runs release 0.3.0. Only for cluster version 10.
 pub(crate) fn check(it: &JobFiles, to: u32) -> Result<(), Blocked> {
     // Moves to one node share a check, and do not wait for that of another.
     let of_node = it.packages.0.lock().entry(to).or_default().clone();

@@ -1,6 +1,7 @@
 //! Checks that need only the text of the files: sizes, leftovers, licences and links.
 
 mod changelog;
+mod expiry;
 mod forwarded;
 mod kernel;
 mod leftovers;
@@ -35,6 +36,7 @@ pub fn check_files(files: &[File]) -> Vec<Offence> {
         kernel::check(file, &mut offences);
         removals::check(file, &mut offences);
     }
+    expiry::check(files, &mut offences);
     forwarded::check(files, &mut offences);
     links::check(files, &mut offences);
     modules::check(files, &mut offences);

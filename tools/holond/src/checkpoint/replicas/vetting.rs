@@ -68,6 +68,7 @@ fn obstacle(
     match cluster.call(slot, &request, ACTION_TIME) {
         Ok(()) => None,
         // Release 0.3.0 does not know the request, and gets this far if there are no trees.
+        // Only for cluster version 10.
         Err(CallError::Refused(error)) if error.code == Code::Failure => None,
         Err(CallError::Refused(error)) => of(format!("{name}: {}", error.why), false),
         Err(error) => of(format!("{name}: {error}"), false),

@@ -146,6 +146,7 @@ pub(crate) struct Stored {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) trees: Option<Vec<Wanted>>,
     /// Whether release 0.3.0 would refuse it, because it could not provide that software.
+    /// Only for cluster version 10.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_marked: bool,
     /// Why the node with the replica could not restore it. Only the job's user and root may see it.

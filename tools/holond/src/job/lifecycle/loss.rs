@@ -182,7 +182,7 @@ fn is_current(jobs: &Jobs, job: u32, run: u32) -> bool {
 /// On the home: handles [`ReportLoss`].
 pub(crate) fn record(jobs: &Arc<Jobs>, ReportLoss { job, run, mut processes }: ReportLoss) {
     if processes.is_empty() {
-        // Release 0.3.0 does not say what was lost.
+        // Release 0.3.0 does not say what was lost. Only for cluster version 10.
         processes.push(LostProcess::default());
     }
     if is_current(jobs, job, run) {

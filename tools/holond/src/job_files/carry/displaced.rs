@@ -89,6 +89,7 @@ pub(super) fn forward(it: &JobFiles, record: &JobRecord, index: usize, to: u32) 
     let all = remembered(&Place::of(&it.node, record, index));
     if to != it.node.own() && !all.is_empty() {
         // Release 0.3.0 does not know the request, and `files list` has the entries in any case.
+        // Only for cluster version 10.
         let _ = it.cluster.call(to, &AddReports(record.clone(), index, all), ACTION_TIME);
     }
 }

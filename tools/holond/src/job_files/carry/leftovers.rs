@@ -24,6 +24,7 @@ pub(super) fn ask(it: &JobFiles, to: u32, id: Id) -> Result<Option<Vec<Arg>>> {
     let version = it.cluster.state().versions.get(&to).and_then(|it| it.parse::<u32>().ok());
     match it.cluster.call(to, &ListAtRisk(id), ACTION_TIME) {
         // Release 0.3.0 does not know the request, and undoes the lost run's changes.
+        // Only for cluster version 10.
         Err(CallError::Refused(_)) if version.is_some_and(|it| it < VERSION) => Ok(None),
         reply => Ok(reply?),
     }

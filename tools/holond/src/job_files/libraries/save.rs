@@ -47,6 +47,7 @@ pub(crate) struct SystemFile {
 
 impl SystemFile {
     /// No node has this file, which keeps release 0.3.0 from restoring a job without its software.
+    /// Only for cluster version 10.
     pub(crate) fn marker() -> Self {
         let (path, hash, content) = (MARKER.into(), [0; 2], None);
         Self { path, inode: 0, born_ns: 0, mode: 0, uid: 0, gid: 0, hash, content }

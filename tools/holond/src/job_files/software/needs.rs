@@ -192,6 +192,7 @@ pub(crate) fn provide(
 }
 
 /// Whether the job depends on more than a node of release 0.3.0 would give it.
+/// Only for cluster version 10.
 pub(crate) fn has_own_files(job: &Candidate) -> bool {
     let Software { installation, places } = &job.software;
     installation.as_ref().is_some_and(|it| it.source != Source::Own)

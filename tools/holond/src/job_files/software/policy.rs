@@ -31,6 +31,7 @@ pub(crate) fn check(it: &JobFiles, job: &Candidate, to: u32) -> Result<(), Block
     }
     let theirs = match it.cluster.call(to, &ListPolicy {}, TIME) {
         // Release 0.3.0 does not know the request, and an upgrade needs drains.
+        // Only for cluster version 10.
         Err(CallError::Refused(_)) => return Ok(()),
         theirs => {
             theirs.map_err(|error| Blocked::new(Cause::Target, format!("{name}: {error}")))?

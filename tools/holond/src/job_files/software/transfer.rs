@@ -118,7 +118,7 @@ pub(super) fn is_own(it: &JobFiles, id: &TreeId) -> Result<bool> {
     Ok(own == id || it.software.transfers.equals.lock().get(id) == Some(own))
 }
 
-/// The other node runs release 0.3.0, which knows no trees.
+/// The other node runs release 0.3.0, which knows no trees. Only for cluster version 10.
 #[derive(Debug)]
 pub(crate) struct Unsupported;
 

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Stands for all processes of a job in `HasLostMemory`. Only release 0.3.0 asks for it.
+/// Only for cluster version 10.
 const ANY_PID: u32 = 0;
 
 /// PIDs by the run of their job, since a later run may use the same PIDs again.
