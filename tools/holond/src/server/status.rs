@@ -157,8 +157,10 @@ fn alarms(
     for row in nodes.iter().filter(differs) {
         alarms.push(format!(
             "{} has module version \"{}\", which does not work with this node's \"{own}\": \
-             upgrade the older node",
-            row.name, row.version
+             {}",
+            row.name,
+            row.version,
+            version_advice(&row.version)
         ));
     }
     alarms.extend(reported);
@@ -211,6 +213,13 @@ fn waiting_jobs(api: &Api) -> Vec<String> {
         Some(format!("job {} waits: {why}", record.job))
     });
     alarms.collect()
+}
+
+fn version_advice(theirs: &str) -> String {
+    match theirs.parse().ok().and_then(netproto::release::after) {
+        Some(next) => format!("upgrade the older node, to release {next} first"),
+        None => "upgrade the older node".into(),
+    }
 }
 
 /// Compares two module versions. That of a node without the module is empty.
