@@ -36,7 +36,7 @@ pub fn are_compatible(one: u32, other: u32) -> bool {
 /// node cannot skip a release while it stays in its cluster.
 #[must_use]
 pub fn after(older: u32) -> Option<&'static str> {
-    const NAMES: [&str; (VERSION - FIRST_ROLLING - 1) as usize] = ["0.2.0", "0.3.0"];
+    const NAMES: [&str; 2] = ["0.2.0", "0.3.0"];
     NAMES.get(usize::try_from(older.checked_sub(FIRST_ROLLING)?).ok()?).copied()
 }
 
@@ -46,7 +46,10 @@ mod tests {
 
     #[test]
     fn a_node_that_is_too_old_has_a_next_release() {
-        assert_eq!([7, 8, 9, 10].map(after), [None, Some("0.2.0"), Some("0.3.0"), None]);
+        assert_eq!([7, 9].map(after), [None, Some("0.3.0")]);
+        assert!(
+            (FIRST_ROLLING..VERSION).all(|it| after(it).is_none() == are_compatible(it, VERSION))
+        );
     }
 
     #[test]

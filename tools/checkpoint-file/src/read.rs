@@ -3,7 +3,7 @@
 
 use crate::content::Content;
 use crate::layout::{self, chain, is_zero, Header, Index, Span, Trailer};
-use crate::{is_checkpoint, pieces, Commit, Format, BLOCK, BLOCK_LEN};
+use crate::{is_checkpoint, pieces, Commit, BLOCK, BLOCK_LEN};
 use anyhow::{ensure, Context, Result};
 use serde::de::DeserializeOwned;
 use std::collections::HashMap;

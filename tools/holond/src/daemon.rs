@@ -25,7 +25,6 @@ use crate::join::{roaming, Members};
 use crate::kernel::event::Event;
 use crate::kernel::{module, restart_block, Device};
 use crate::lending::Lending;
-use crate::lifecycle::teardown;
 use crate::metrics;
 use crate::migrate::Migrator;
 use crate::node::Node;
@@ -117,6 +116,19 @@ impl Daemon {
         daemon.cluster.set_listener(daemon.clone());
         daemon
     }
+}
+
+/// The lists with which release 0.1.0 has exported `/` to the other nodes.
+const OLD_EXPORTS: [&str; 2] = ["/etc/exports.d/holon.exports", "/run/holon/exports"];
+
+/// Releases 0.2.0 and 0.3.0 withdraw these exports, which would otherwise stay unnoticed.
+fn refuse_old_exports(lists: &[&Path]) -> Result<()> {
+    let Some(list) = lists.iter().find(|it| it.exists()) else { return Ok(()) };
+    anyhow::bail!(
+        "release 0.1.0 has exported this machine's files with {}; install release 0.2.0 first, or \
+         remove that file and run `exportfs -r`",
+        list.display()
+    )
 }
 
 /// Runs the daemon; returns only on an error.
@@ -329,17 +341,4 @@ pub(crate) mod tests {
         handled.sort_unstable();
         assert_eq!(declared, handled);
     }
-}
-
-/// The lists with which release 0.1.0 has exported `/` to the other nodes.
-const OLD_EXPORTS: [&str; 2] = ["/etc/exports.d/holon.exports", "/run/holon/exports"];
-
-/// Releases 0.2.0 and 0.3.0 withdraw these exports, which would otherwise stay unnoticed.
-fn refuse_old_exports(lists: &[&Path]) -> Result<()> {
-    let Some(list) = lists.iter().find(|it| it.exists()) else { return Ok(()) };
-    anyhow::bail!(
-        "release 0.1.0 has exported this machine's files with {}; install release 0.2.0 first, or \
-         remove that file and run `exportfs -r`",
-        list.display()
-    )
 }

@@ -13,7 +13,7 @@ use crate::job_files::software::needs::{self, Budget};
 use crate::job_files::software::policy;
 use crate::job_files::{carry, disk_node, kernel_state, libraries, nfs};
 use crate::transfer::check::{add_plan, of_job, of_processes};
-use crate::transfer::{ports, terminal};
+use crate::transfer::ports;
 
 /// Makes all checks. The surveys of the job's kernel state and system files only spare it a move
 /// that cannot succeed, because the copy repeats them. They are left out if the move `is_checked`.

@@ -5,7 +5,7 @@ use super::requests::{
     GetHomeProgress, GetSharing, HandOverResults, LeaveHome, LeaveTogether, MoveHome, OfferGroup,
     OfferHome, PrepareHome,
 };
-use super::{check, group, source, target, HomeMoves};
+use super::{group, source, target, HomeMoves};
 use crate::host::tasks;
 use crate::job_files::blocked::{refusal, Blocked};
 use crate::job_files::candidate::Candidate;

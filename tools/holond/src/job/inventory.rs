@@ -10,7 +10,6 @@ use holon_uapi::proc::{ProcInfo, ROLE_HOME};
 use nix::errno::Errno;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::sync::Arc;
 
 /// The size limit for all command lines in one reply, which is well below that of a message.
 pub(crate) const COMMANDS_LEN_MAX: usize = 2 << 20;

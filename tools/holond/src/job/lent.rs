@@ -14,17 +14,15 @@ use crate::cluster::Cluster;
 use crate::host::time::now_rfc3339;
 use crate::host::users::Account;
 use anyhow::{ensure, Result};
-use holon_api::arg::shortened_to;
 use holon_api::request::RunSpec;
 use holon_api::rows::ProcessRow;
-use holon_api::{ApiError, Code, ProcessId};
+use holon_api::{ApiError, Code};
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 const UNDELIVERED_MAX: usize = 64;
 /// Keeps the reports of all lenders within one reply between daemons.

@@ -11,7 +11,7 @@ pub(crate) mod reader;
 use super::lifecycle::end;
 use super::Jobs;
 use crate::cluster::record::checkpoints::LogMark;
-use crate::cluster::record::life::{Event, CURRENT_RUN};
+use crate::cluster::record::life::Event;
 use crate::cluster::record::{log_path, JobRecord, JobState, LOG_DIR};
 use crate::host::tasks;
 use crate::host::time::age;

@@ -11,12 +11,12 @@ pub(super) mod state;
 
 use super::{inventory, Jobs};
 use crate::host::proc_status;
-use crate::init::proto::{InitRequest, Proxied};
+use crate::init::proto::Proxied;
 use crate::rpc::{request, QUERY_TIME};
 use holon_api::{arg, ProcessState};
 use holon_uapi::proc::{ProcInfo, ROLE_SURROGATE};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use state::Mirror;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -190,7 +190,6 @@ fn to_proxy(
 
 #[cfg(test)]
 mod tests {
-    use super::state::Mirror;
     use super::*;
     use crate::rpc::CallError;
     use serde_json::{json, Value};

@@ -2,15 +2,12 @@
 
 use super::inventory;
 use super::logs::reader::{Chunk, Cursor};
-use crate::cluster::record::JobState;
-use crate::cluster::requests::{ForgetJob, TakeOver};
 use crate::host::cgroup::Instance;
 use crate::host::clock::Clocks;
 use crate::rpc::request;
 use holon_api::rows::{LostProcess, ProcessRow, Remaining};
-use holon_api::{ApiError, Code, ProcessId};
+use holon_api::ProcessId;
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
 
 /// Creates a job's namespaces on the receiver before a process arrives.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ pub(crate) use history::{id_of, Evidence, FileId};
 
 use super::stdio::fd_store;
 use crate::cluster::record::checkpoints::Stored;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::JobRecord;
 use crate::host::cgroup::{self, Instance};
 use crate::init::carried::is_reserved;
 use anyhow::{ensure, Result};

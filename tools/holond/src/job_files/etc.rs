@@ -12,21 +12,18 @@ use super::blocked::{Blocked, Cause};
 use super::candidate::Candidate;
 use super::copy::snapshot::Snapshot;
 use super::copy::walk::Tree;
-use crate::host::{mounts, sys};
-use crate::init::portable::{below, CONFIGURATION, MOUNT_TABLE};
+use crate::host::mounts;
+use crate::init::portable::{below, CONFIGURATION};
 use crate::job::init_handle::InitHandle;
-use crate::job::Jobs;
 use anyhow::{anyhow, Context, Result};
 use nix::sched::{setns, unshare, CloneFlags};
 use parking_lot::Mutex;
 use rustix::fs::CWD;
-use rustix::mount::{self, MountPropagationFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
+use rustix::mount::{self, OpenTreeFlags};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
-use std::fs;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -163,6 +160,7 @@ fn in_namespace_of<T: Send>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
 
     #[test]
     fn moves_share_a_snapshot_until_a_change() -> Result<()> {

@@ -1,9 +1,8 @@
 //! Cleanup without a running daemon: after it has stopped, and when Holon is removed from a
 //! machine.
 
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::JobRecord;
 use crate::cluster::table::store;
-use crate::config::{self, Config};
 use crate::host::cgroup::{self, Instance};
 use crate::host::systemd;
 use crate::job::lifecycle::logout;
@@ -12,7 +11,6 @@ use crate::{job_files, volume, wireguard};
 use anyhow::{ensure, Context, Result};
 use std::collections::HashMap;
 use std::fs;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -117,22 +115,4 @@ pub(crate) fn call(program: &str, args: &[&str]) -> Result<()> {
     let status = status.with_context(|| format!("cannot run {program}"))?;
     ensure!(status.success(), "`{program} {}` failed", args.join(" "));
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cluster::record::tests::record;
-
-    #[test]
-    fn files_stay_exported_for_own_jobs_alone() {
-        let left = |jobs: &[(u32, u32)], busy: &[u32]| Remaining {
-            records: jobs.iter().map(|(job, home)| (*job, record(*job, *home))).collect(),
-            busy: busy.iter().map(|job| Instance { job: *job, restarts: 0 }).collect(),
-        };
-        assert!(!left(&[(1, 0), (2, 1)], &[]).has_own(0), "nothing runs");
-        assert!(!left(&[(1, 0), (2, 1)], &[2]).has_own(0), "a guest");
-        assert!(left(&[(1, 0), (2, 1)], &[1, 2]).has_own(0));
-        assert!(left(&[], &[3]).has_own(0), "not known: it may be one of ours");
-    }
 }

@@ -12,7 +12,7 @@ use crate::job::lifecycle::refusal::cant;
 use crate::job::lifecycle::run;
 use crate::job::lifecycle::start::{self};
 use crate::job::lifecycle::status::status_code;
-use crate::job::lifecycle::{adopt, end, exec, failure, oom};
+use crate::job::lifecycle::{end, exec, failure, oom};
 use crate::job::{stdio, Jobs};
 use crate::rpc::QUERY_TIME;
 use anyhow::{ensure, Context};

@@ -4,7 +4,6 @@
 use super::disk::{self, Output};
 use super::notes;
 use crate::cluster::nodes::load::time_for_memory;
-use crate::cluster::nodes::load::GetLoad;
 use crate::cluster::record::checkpoints::{FileId, Stored, COPIES};
 use crate::cluster::record::fit::Demand;
 use crate::cluster::record::{JobRecord, JobState};
@@ -14,7 +13,7 @@ use crate::job_files::Progress;
 use crate::rpc::{request, CallError, ACTION_TIME, QUERY_TIME};
 use crate::transfer::turns::MOVE_TIME;
 use anyhow::{anyhow, ensure, Result};
-use holon_checkpoint_file::{Commit, Format, Pipeline, Reader, Sink};
+use holon_checkpoint_file::{Pipeline, Reader, Sink};
 use holon_cluster_state::stream::Stream;
 use serde::{Deserialize, Serialize};
 use std::fs::File;

@@ -10,7 +10,6 @@ use super::saved::Saved;
 use crate::checkpoint::sections;
 use crate::checkpoint::Checkpoints;
 use crate::cluster::record::fit::SavedCpu;
-use crate::cluster::record::JobRecord;
 use crate::job_files::candidate::Candidate;
 use crate::job_files::software::needs::Located;
 use crate::job_files::Audience;

@@ -2,7 +2,6 @@
 
 use super::target::{CheckProcesses, ResumeProcesses, WriteProcesses};
 use super::Steps;
-use crate::checkpoint::restore::draft;
 use crate::checkpoint::save;
 use crate::cluster::Cluster;
 use crate::home_move::HomeMoves;

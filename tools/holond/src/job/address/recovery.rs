@@ -7,12 +7,9 @@ use crate::cluster::failover::lease::FENCE_TIME;
 use crate::cluster::record::JobRecord;
 use crate::cluster::requests::ForgetJob;
 use crate::job::lifecycle::run;
-use crate::job::lifecycle::{end, restart};
 use crate::job::Jobs;
 use crate::rpc::{CallError, ACTION_TIME};
 use anyhow::{bail, ensure, Context, Result};
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 /// The addresses are silent for up to twice the fence time, because the failure has to be detected

@@ -2,16 +2,16 @@
 
 pub(in crate::job) mod table;
 
+use super::loss;
 use super::start::{self, Started};
 use super::status::is_kill;
 use super::status::status_code;
-use super::{end, loss};
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::users::Account;
 use crate::host::{rights, tasks};
 use crate::init::proto::InitRequest;
 use crate::job::carried::STUB_OWNER;
-use crate::job::stdio::session::{self, Client, Purpose, Session};
+use crate::job::stdio::session::{self, Client, Purpose};
 use crate::job::stdio::{self, Stdio};
 use crate::job::Jobs;
 use crate::rpc::QUERY_TIME;
@@ -22,8 +22,6 @@ use holon_api::{ApiError, Code, ProcessId, EXIT_NODE_LOST};
 use nix::errno::Errno;
 use nix::fcntl::{openat2, OFlag, OpenHow, ResolveFlag};
 use nix::sys::stat::fstat;
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::HashMap;
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;

@@ -12,13 +12,11 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::host::tasks;
 use crate::job::init_handle::InitHandle;
 use crate::job::Jobs;
-use crate::kernel::lease::{Counts, Status};
 use anyhow::{bail, ensure, Context, Result};
 use holon_api::request::Restart;
 use nix::errno::Errno;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::MutexGuard;
 use state::State;
-use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Why a job was fenced.

@@ -21,8 +21,6 @@ use crate::job::{inits, inventory, Jobs};
 use crate::rpc::{CallError, ACTION_TIME, QUERY_TIME};
 use holon_api::rows::{LossCause, LostProcess};
 use holon_api::ProcessId;
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;

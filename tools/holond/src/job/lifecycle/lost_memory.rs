@@ -7,15 +7,12 @@
 
 pub(in crate::job) mod victims;
 
-use super::restart;
 use super::run;
 use crate::host::cgroup::Instance;
 use crate::job::requests::HasLostMemory;
 use crate::job::Jobs;
 use crate::rpc::QUERY_TIME;
 use holon_api::ProcessId;
-use parking_lot::{Condvar, Mutex, MutexGuard};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long the module's event about a loss may lag behind the victim's exit.

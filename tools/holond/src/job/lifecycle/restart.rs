@@ -5,14 +5,13 @@ use super::run::{is_pending, is_same_run, is_wanted, may_run_elsewhere};
 use super::status::{status_code, STOP_SIGNALS};
 use super::{end, failure, start};
 use crate::cluster::failover::lease::FENCE_TIME;
-use crate::cluster::record::{JobRecord, JobState};
+use crate::cluster::record::JobRecord;
 use crate::cluster::requests::UpdateJobs;
 use crate::host::tasks;
 use crate::job::address::recovery;
 use crate::job::requests::SignalJob;
 use crate::job::Jobs;
 use crate::rpc::QUERY_TIME;
-use holon_api::request::Restart;
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
@@ -165,6 +164,8 @@ mod tests {
     use super::*;
     use crate::cluster::record::files::Location;
     use crate::cluster::record::tests::record;
+    use crate::cluster::record::JobState;
+    use holon_api::request::Restart;
 
     const PID: u32 = 17;
 

@@ -2,7 +2,7 @@
 
 pub(crate) use super::command::spawn;
 use super::refusal::{cant, check_not_cordoned};
-use super::{command, end, login, logout, periodic, quota, rivals};
+use super::{command, end, logout, periodic, quota, rivals};
 use crate::cluster::agreement::{number, upgrade};
 use crate::cluster::nodes::load;
 use crate::cluster::record::checkpoints::Checkpoints;
@@ -29,7 +29,7 @@ use holon_api::cpu_count::{self, Environment};
 use holon_api::inherit::Granted;
 use holon_api::request::{Restart, RunSpec};
 use holon_api::rows::EventRow;
-use holon_api::{ApiError, Code, EventKind, ProcessId};
+use holon_api::{ApiError, EventKind, ProcessId};
 use serde::{Deserialize, Serialize};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;

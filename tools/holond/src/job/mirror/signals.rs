@@ -1,13 +1,9 @@
 //! Hands the signals that proxies receive to the module, which finds their processes.
 
-use crate::host::tasks;
 use crate::init::proto::Received;
 use crate::job::Jobs;
 use holon_uapi::proc::Kill;
 use nix::errno::Errno;
-use parking_lot::{Mutex, MutexGuard};
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// A process that no node has may be in the middle of a move, so it is looked for several times.
@@ -50,8 +46,6 @@ fn with_retries(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::ACTION_TIME;
-    use crossbeam_channel::unbounded;
 
     /// The result if the first attempt fails and the second would succeed.
     fn after(errno: Errno, signal: i32) -> nix::Result<()> {

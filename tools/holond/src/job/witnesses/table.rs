@@ -24,7 +24,7 @@ pub(super) type Device = u64;
 
 pub(super) struct Mount {
     id: u64,
-    point: PathBuf,
+    pub(super) point: PathBuf,
     pub(super) device: Device,
     /// `sync` would report no errors, and a file server may never reply.
     pub(super) is_disk: bool,

@@ -1,8 +1,10 @@
 //! The rules of a history, and trials of the kernel's events, which need root.
 
+use super::upkeep::needs_history;
 use super::*;
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::tests::record;
+use crate::cluster::record::JobState;
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
 

@@ -23,7 +23,7 @@ pub(crate) fn adopt(jobs: &Jobs) {
 }
 
 /// Whether a job can still run, be restored, or have a copy written back.
-fn needs_history(record: &JobRecord) -> bool {
+pub(super) fn needs_history(record: &JobRecord) -> bool {
     match record.state() {
         JobState::Ended => record.has_copies(),
         JobState::Lost => record.has_copies() || !record.checkpoints.is_unused(),

@@ -2,12 +2,8 @@
 //! saves and restores them, so the daemon only has to know that they exist.
 
 use crate::host::cgroup;
-use crate::host::tty::is_master;
 use crate::job::Jobs;
-use crate::job_files::blocked::{Blocked, Cause};
-use crate::job_files::candidate::Candidate;
 use crate::job_files::ordinary::objects::bound_sockets;
-use crate::transfer::Transfers;
 use std::fs;
 use std::path::Path;
 

@@ -5,7 +5,6 @@ use crate::cluster::record::{JobRecord, JobState};
 use crate::host::time::age;
 use crate::job::lifecycle::fence;
 use crate::job::Jobs;
-use holon_api::request::Restart;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use std::sync::Arc;

@@ -8,16 +8,15 @@ use super::{is_answered, is_current};
 use crate::cluster::record::life::{Event, CURRENT_RUN, NAMED_MAX};
 use crate::host::tasks;
 use crate::job::init_handle::InitHandle;
+use crate::job::lifecycle::end;
 use crate::job::lifecycle::run;
-use crate::job::lifecycle::{adopt, end};
 use crate::job::requests::ReportOrphans;
 use crate::job::{inventory, Jobs};
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::{LossCause, LostProcess, ProcessRow};
 use holon_api::{ProcessId, ProcessState};
 use holon_uapi::proc::{ProcInfo, ROLE_SURROGATE};
-use parking_lot::{Condvar, Mutex};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 

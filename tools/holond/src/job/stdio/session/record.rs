@@ -7,6 +7,7 @@ use holon_api::request::Restart;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
 use std::io;
+use std::sync::Arc;
 
 /// Waits until the client of a job's command may learn of its exit with `status`, and returns what
 /// to tell it. Returns `None` if the run has been lost instead, and the job may be restarted.
@@ -34,7 +35,7 @@ pub(crate) fn await_outcome(
 }
 
 /// Records that output of a job's terminal is missing from its log.
-pub(super) fn report_unwritten(cluster: &Cluster, job: u32, error: &io::Error) {
+pub(super) fn report_unwritten(cluster: &Arc<Cluster>, job: u32, error: &io::Error) {
     let why =
         format!("cannot write {} on {}: {error}", log_path(job).display(), cluster.node.name());
     if cluster.apply((job, CURRENT_RUN), Event::LogFailed(why.clone())).is_none() {
