@@ -7,6 +7,7 @@ import select
 import signal
 import struct
 from collections.abc import Callable
+from typing import Any
 
 from return_calls import LIBC, Channel, forked, needs_home
 
@@ -102,7 +103,9 @@ def new_ring(flags: int = 0, cpu: int = 0) -> int:
 
 
 def with_closed_ring(close: Callable[[int], object]) -> object:
-    with mmap.mmap(fd := new_ring(), 4096, trackfd=False) as rings:
+    # The guests have Python 3.13, whose options the host's type checker may not know.
+    options: dict[str, Any] = {"trackfd": False}
+    with mmap.mmap(fd := new_ring(), 4096, **options) as rings:
         close(fd)
         return needs_home(), rings[:28]
 

@@ -32,8 +32,10 @@ struct kpi_file *kpi_file_of_fd(int fd)
 
 bool holon_is_proxy_file(const struct file *file)
 {
+	const struct inode *inode = file_inode(file);
+
 	return file->f_op == &holon_proxy_stream_ops ||
-	       (file_inode(file)->i_sb->s_type == &holon_proxy_fs_type && file_inode(file)->i_private);
+	       (inode->i_sb->s_type == &holon_proxy_fs_type && inode->i_private);
 }
 
 /* The majors that only terminals have. */

@@ -12,8 +12,8 @@ struct file;
 struct pid_namespace;
 
 /* In syscall_hook.c. */
-typedef void holon_syscall_probe(void *data, struct pt_regs *regs, long number);
-int holon_syscall_hook_init(holon_syscall_probe *probe);
+typedef void (*holon_syscall_probe)(void *data, struct pt_regs *regs, long number);
+int holon_syscall_hook_init(holon_syscall_probe probe);
 void holon_syscall_hook_fini(void);
 /*
  * The probe is registered while anything has a reference. Its holder must also end the exemption of

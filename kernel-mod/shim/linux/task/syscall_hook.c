@@ -17,7 +17,7 @@
 #define GUARD_LINGER (60 * HZ)
 
 static struct tracepoint *guard_point;
-static holon_syscall_probe *guard_probe;
+static holon_syscall_probe guard_probe;
 /* Protects guard_probing, and orders increments of guard_users against the unregistration. */
 static DEFINE_MUTEX(guard_mutex);
 static bool guard_probing;
@@ -132,7 +132,7 @@ static void guard_match(struct tracepoint *tp, void *unused)
 		guard_point = tp;
 }
 
-int holon_syscall_hook_init(holon_syscall_probe *probe)
+int holon_syscall_hook_init(holon_syscall_probe probe)
 {
 	guard_probe = probe;
 	for_each_kernel_tracepoint(guard_match, NULL);

@@ -154,15 +154,7 @@ fn alarms(
     alarms.extend(nodes.iter().filter_map(|row| unaware::alarm(&api.cluster, row.slot)));
     let own = api.node.module_version();
     let differs = |row: &&NodeRow| row.state == NodeState::Up && !is_compatible(&row.version, &own);
-    for row in nodes.iter().filter(differs) {
-        alarms.push(format!(
-            "{} has module version \"{}\", which does not work with this node's \"{own}\": \
-             {}",
-            row.name,
-            row.version,
-            version_advice(&row.version)
-        ));
-    }
+    alarms.extend(nodes.iter().filter(differs).map(|row| other_version(row, &own)));
     alarms.extend(reported);
     alarms.extend(replaced_nodes(api));
     alarms.extend(unprotected_jobs(api));
@@ -215,11 +207,13 @@ fn waiting_jobs(api: &Api) -> Vec<String> {
     alarms.collect()
 }
 
-fn version_advice(theirs: &str) -> String {
-    match theirs.parse().ok().and_then(netproto::release::after) {
-        Some(next) => format!("upgrade the older node, to release {next} first"),
-        None => "upgrade the older node".into(),
-    }
+fn other_version(NodeRow { name, version, .. }: &NodeRow, own: &str) -> String {
+    let next = version.parse().ok().and_then(netproto::release::after);
+    let step = next.map(|it| format!(", to release {it} first")).unwrap_or_default();
+    format!(
+        "{name} has module version \"{version}\", which does not work with this node's \"{own}\": \
+         upgrade the older node{step}"
+    )
 }
 
 /// Compares two module versions. That of a node without the module is empty.

@@ -273,14 +273,18 @@ impl Original {
         }
     }
 
-    /// Begins a pass of the update, or fails with [`Conflict`].
-    pub(super) fn begin(&mut self, mut copy: Listing, sequel: Sequel<'_>) -> Result<()> {
-        // A checkpoint may have a stub for an entry that a later drain has taken. The job has not
-        // removed that.
+    /// A checkpoint may have a stub for an entry that a later drain has taken. The job has not
+    /// removed that.
+    fn omit_stubs(&mut self, copy: &mut Listing) {
         let is_stub = |path: &Path| copy.get(path).is_some_and(Item::is_stub);
         self.baseline.entries.retain(|path, _| !path.ancestors().any(is_stub));
         self.baseline.doubts.retain(|path, _| !path.ancestors().any(is_stub));
         copy.retain(|_, item| !item.is_stub());
+    }
+
+    /// Begins a pass of the update, or fails with [`Conflict`].
+    pub(super) fn begin(&mut self, mut copy: Listing, sequel: Sequel<'_>) -> Result<()> {
+        self.omit_stubs(&mut copy);
         let mut original = self.scan(copy.keys().map(PathBuf::as_path))?;
         self.omit_checkpoints(&mut original, &copy)?;
         let started = time_of(&self.record.started);
