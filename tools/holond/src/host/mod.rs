@@ -15,6 +15,7 @@ pub(crate) mod ipc;
 pub(crate) mod logind;
 pub(crate) mod meminfo;
 pub(crate) mod mounts;
+pub(crate) mod netlink;
 pub(crate) mod planted;
 pub(crate) mod proc_status;
 pub(crate) mod ps;

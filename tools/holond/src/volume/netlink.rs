@@ -4,19 +4,14 @@
 //! daemon, belongs in `drbdsetup`: it would keep a killed daemon from exiting.
 
 use super::device;
+use crate::host::netlink::{self, encode, exchange, family, field, message, string};
 use anyhow::{bail, Context, Result};
-use netlink_packet_core::{DefaultNla, Emitable, ErrorBuffer, NetlinkBuffer, NetlinkHeader};
-use netlink_packet_core::{NlasIterator, NLA_F_NESTED, NLM_F_REQUEST};
-use rustix::net::{netlink, socket_with, AddressFamily, SocketFlags, SocketType};
+use netlink_packet_core::{DefaultNla, NLA_F_NESTED};
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The length of `genlmsghdr`.
-const GENERIC_HEADER_LEN: usize = 4;
-const VERSION: u8 = 1;
 const NO_MINOR: u32 = u32::MAX;
 
 const CONNECT: u8 = 10;
@@ -99,16 +94,6 @@ pub(super) fn resume(minor: u16) -> Result<()> {
     call(RESUME_IO, minor.into(), &[]).with_context(|| format!("cannot resume /dev/drbd{minor}"))
 }
 
-fn encode(item: &(impl Emitable + ?Sized)) -> Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    item.emit(&mut bytes)?;
-    Ok(bytes)
-}
-
-fn string(kind: u16, text: &str) -> DefaultNla {
-    DefaultNla::new(kind, format!("{text}\0").into())
-}
-
 fn nest(kind: u16, attributes: &[DefaultNla]) -> Result<DefaultNla> {
     Ok(DefaultNla::new(kind | NLA_F_NESTED, encode(attributes)?))
 }
@@ -123,50 +108,17 @@ fn address(kind: u16, address: SocketAddr) -> DefaultNla {
     DefaultNla::new(kind, [start, rest].concat())
 }
 
-fn field<const N: usize>(bytes: &[u8], at: usize) -> Result<[u8; N]> {
-    bytes.get(at..).and_then(|it| it.first_chunk().copied()).context("the reply is too short")
-}
-
-fn message(family: u16, command: u8, body: &[u8]) -> Result<Vec<u8>> {
-    let len = (NetlinkHeader::LEN + GENERIC_HEADER_LEN + body.len()) as u32;
-    let header = encode(&NetlinkHeader::from_wire(len, family, NLM_F_REQUEST, 0, 0))?;
-    Ok([&header[..], &[command, VERSION, 0, 0], body].concat())
-}
-
-/// Sends a request to the kernel, and returns the body of the reply.
-fn exchange(mut socket: &File, family: u16, command: u8, body: &[u8]) -> Result<Vec<u8>> {
-    socket.write_all(&message(family, command, body)?)?;
-    let mut bytes = vec![0; 8192];
-    let len = socket.read(&mut bytes)?;
-    let reply = NetlinkBuffer::new(&bytes[..len])?;
-    if reply.message_type() == libc::NLMSG_ERROR as u16 {
-        let code = ErrorBuffer::new(reply.payload(), reply.flags())?.code();
-        bail!(io::Error::from_raw_os_error(-code));
-    }
-    Ok(reply.payload().get(GENERIC_HEADER_LEN..).unwrap_or_default().into())
-}
-
-fn family(socket: &File) -> Result<u16> {
-    let name = encode(&[string(libc::CTRL_ATTR_FAMILY_NAME as u16, "drbd")])?;
-    let reply = exchange(socket, libc::GENL_ID_CTRL as u16, libc::CTRL_CMD_GETFAMILY as u8, &name)?;
-    let id = NlasIterator::new(&reply)?.find(|it| it.kind() == libc::CTRL_ATTR_FAMILY_ID as u16);
-    field(id.map_or(&[], |it| it.value()), 0).map(u16::from_ne_bytes)
-}
-
 fn call(command: u8, minor: u32, attributes: &[DefaultNla]) -> Result<()> {
-    // The kernel has queued its reply when the write returns.
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let socket =
-        socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(netlink::GENERIC));
-    call_on(&socket?.into(), command, minor, attributes)
+    call_on(&netlink::socket()?, command, minor, attributes)
 }
 
 fn call_on(socket: &File, command: u8, minor: u32, attributes: &[DefaultNla]) -> Result<()> {
-    let family = family(socket)?;
+    let family = family(socket, "drbd")?;
     let body = [&minor.to_ne_bytes()[..], &[0; 4], &encode(attributes)?].concat();
+    let request = message(family, command, 0, &body)?;
     let mut code = Ok(0);
     device::wait(BUSY_TIME, || {
-        let reply = exchange(socket, family, command, &body);
+        let reply = exchange(socket, &request);
         code = reply.and_then(|it| field(&it, 4)).map(i32::from_ne_bytes);
         !matches!(code, Ok(DEVICE_IN_USE | ADDRESS_IN_USE))
     });
@@ -201,7 +153,7 @@ mod tests {
             let code = |code: i32| [[0; 4], code.to_ne_bytes()].concat();
             let family = encode(&[string(2, "drbd"), DefaultNla::new(1, vec![33, 0])]);
             for body in [family.expect("encoded"), code(first), code(SUCCESS)] {
-                kernel.send(&message(33, 0, &body).expect("encoded")).expect("sent");
+                kernel.send(&message(33, 0, 0, &body).expect("encoded")).expect("sent");
             }
             let socket = File::from(OwnedFd::from(socket));
             assert_eq!(call_on(&socket, SECONDARY, 290, &[]).is_ok(), is_done, "{first}");

@@ -1,9 +1,8 @@
 //! WireGuard keys: the public keys in `nodes.toml`, and this node's private key.
 //!
-//! The private key is generated on the node by `wg genkey` and stored in a file that only root can
-//! read. It is passed to `wg` through pipes, and never appears in arguments or logs.
+//! The private key is generated on the node and stored in a file that only root can read. It goes
+//! only to the kernel.
 
-use super::command::{self, Call};
 use super::problem::Problem;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use holon_filetree::publish::{Draft, Existing};
@@ -14,6 +13,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::str::FromStr;
 use thiserror::Error;
+use x25519_dalek::{x25519, X25519_BASEPOINT_BYTES};
 
 /// This node's private key.
 pub(crate) const PATH: &str = "/var/lib/holon/wireguard.key";
@@ -50,14 +50,17 @@ impl From<std::io::Error> for KeyError {
     }
 }
 
-/// A node's public key.
+/// A node's public key, with its text as `wg` writes it.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct PublicKey(String);
+pub(crate) struct PublicKey(String, [u8; 32]);
 
 impl PublicKey {
-    /// As `wg` writes it.
     pub(crate) fn as_str(&self) -> &str {
         &self.0
+    }
+
+    pub(super) fn bytes(&self) -> [u8; 32] {
+        self.1
     }
 }
 
@@ -65,7 +68,7 @@ impl FromStr for PublicKey {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        is_key(text).then(|| Self(text.into())).ok_or(KeyError::Shape)
+        Ok(Self(text.into(), decode(text)?))
     }
 }
 
@@ -82,44 +85,39 @@ impl fmt::Display for PublicKey {
 }
 
 /// A node's private key. It can be neither printed nor copied.
-pub(super) struct PrivateKey(String);
+pub(super) struct PrivateKey([u8; 32]);
 
 impl PrivateKey {
-    /// The secret text, which must be passed only to `wg`.
-    pub(super) fn reveal(&self) -> &str {
-        &self.0
+    /// The secret, which must be passed only to the kernel.
+    pub(super) fn reveal(&self) -> [u8; 32] {
+        self.0
     }
 
     /// The X25519 secret that only the holders of these two keys can compute.
     pub(super) fn shared_with(&self, peer: &PublicKey) -> Option<[u8; 32]> {
-        let bytes = |text: &str| <[u8; 32]>::try_from(BASE64_STANDARD.decode(text).ok()?).ok();
         // A public key of low order gives zeros with any private key.
-        Some(x25519_dalek::x25519(bytes(&self.0)?, bytes(&peer.0)?)).filter(|it| *it != [0; 32])
+        Some(x25519(self.0, peer.1)).filter(|it| *it != [0; 32])
     }
 
     /// Derives the public key.
-    pub(super) fn public(&self) -> Result<PublicKey, Problem> {
-        let text = command::output(&Call::new("wg", &["pubkey"]).input(&self.0))?;
-        text.trim().parse().map_err(Problem::Key)
+    pub(super) fn public(&self) -> PublicKey {
+        let bytes = x25519(self.0, X25519_BASEPOINT_BYTES);
+        PublicKey(BASE64_STANDARD.encode(bytes), bytes)
     }
 }
 
-/// Whether this is 32 bytes in canonical base64, and not all zero, which means "no key" to `wg`.
-fn is_key(text: &str) -> bool {
-    let digit = |byte: u8| match byte {
-        b'A'..=b'Z' => Some(byte - b'A'),
-        b'a'..=b'z' => Some(byte - b'a' + 26),
-        b'0'..=b'9' => Some(byte - b'0' + 52),
-        b'+' => Some(62),
-        b'/' => Some(63),
-        _ => None,
-    };
-    let Some(digits) = text.strip_suffix('=').filter(|_| text.len() == TEXT_LEN) else {
-        return false;
-    };
-    let values: Option<Vec<u8>> = digits.bytes().map(digit).collect();
-    // The last digit holds only four bits of the key.
-    values.is_some_and(|v| v.iter().any(|d| *d != 0) && v.last().is_some_and(|d| d % 4 == 0))
+/// Accepts 32 bytes in canonical base64, unless all are zero, which means "no key" to WireGuard.
+fn decode(text: &str) -> Result<[u8; 32], KeyError> {
+    let bytes = BASE64_STANDARD.decode(text).ok().and_then(|it| it.try_into().ok());
+    bytes.filter(|it| *it != [0; 32]).ok_or(KeyError::Shape)
+}
+
+/// Any 32 bytes are a key, because each use clamps them. Unlike `/dev/urandom`, this device waits
+/// until the kernel's generator is seeded.
+fn generate() -> std::io::Result<String> {
+    let mut bytes = [0; 32];
+    std::fs::File::open("/dev/random")?.read_exact(&mut bytes)?;
+    Ok(BASE64_STANDARD.encode(bytes))
 }
 
 /// Reads the private key from a file, and generates it if there is none.
@@ -128,11 +126,10 @@ pub(super) fn ensure(path: &Path) -> Result<PrivateKey, Problem> {
     if let Some(key) = found {
         return Ok(key);
     }
-    let key = command::output(&Call::new("wg", &["genkey"]))?;
     let said = |error: std::io::Error| {
         Problem::KeyFile(path.display().to_string(), KeyError::Io(error.to_string()))
     };
-    write(path, key.trim()).map_err(said)?;
+    generate().and_then(|key| write(path, &key)).map_err(said)?;
     let again = read(path).map_err(|why| Problem::KeyFile(path.display().to_string(), why))?;
     again.ok_or_else(|| said(ErrorKind::NotFound.into()))
 }
@@ -161,7 +158,7 @@ fn read(path: &Path) -> Result<Option<PrivateKey>, KeyError> {
     // Anything longer cannot be a key.
     file.take(TEXT_LEN as u64 + 2).read_to_string(&mut text).map_err(|_| KeyError::Shape)?;
     let key = text.strip_suffix('\n').unwrap_or(&text);
-    is_key(key).then(|| Some(PrivateKey(key.into()))).ok_or(KeyError::Shape)
+    Ok(Some(PrivateKey(decode(key)?)))
 }
 
 /// Creates the key file atomically, and never replaces an existing one. A key that has been printed

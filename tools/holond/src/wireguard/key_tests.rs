@@ -7,8 +7,8 @@ use std::os::unix::fs::{symlink, PermissionsExt};
 const KEY: &str = "yAnz5TF+lXXJte14tji3zlMNq+hd2rYUIgJBgB3fBmk=";
 
 /// A private key for other tests.
-pub(in crate::wireguard) fn private(text: &str) -> PrivateKey {
-    PrivateKey(text.into())
+pub(in crate::wireguard) fn private(bytes: [u8; 32]) -> PrivateKey {
+    PrivateKey(bytes)
 }
 
 #[test]
@@ -24,17 +24,29 @@ fn keys_are_what_wg_prints() {
     }
 }
 
+/// The pair is Alice's from section 6.1 of RFC 7748.
+#[test]
+fn the_public_key_is_derived_as_wireguard_does_it() {
+    let secret = hex::decode("77076d0a7318a57d3c16c17251b26645df4c2f87ebc0992ab177fba51db92c2a");
+    let public = private(secret.expect("hex").try_into().expect("32 bytes")).public();
+    assert_eq!(
+        hex::encode(public.bytes()),
+        "8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a"
+    );
+    assert_eq!(public.as_str().parse(), Ok(public.clone()));
+}
+
 #[test]
 fn a_written_key_is_read_and_nobody_elses() {
     let dir = tempfile::tempdir().expect("created");
     let file = dir.path().join("wireguard.key");
     write(&file, KEY).expect("writes");
     assert_eq!(fs::metadata(&file).expect("there").mode() & 0o777, 0o600);
-    assert_eq!(read(&file).ok().flatten().expect("a key").reveal(), KEY);
+    assert_eq!(Ok(read(&file).ok().flatten().expect("a key").reveal()), decode(KEY));
     // Another one that is made at the same time does not replace it.
     let other = format!("B{}", &KEY[1..]);
     write(&file, &other).expect("finds one");
-    assert_eq!(read(&file).ok().flatten().expect("a key").reveal(), KEY);
+    assert_eq!(Ok(read(&file).ok().flatten().expect("a key").reveal()), decode(KEY));
     assert_eq!(fs::read_dir(dir.path()).expect("a folder").count(), 1, "no leftovers");
 }
 

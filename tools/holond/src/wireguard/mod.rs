@@ -14,8 +14,7 @@
 //! plaintext.
 
 mod command;
-mod diagnose;
-mod endpoint;
+mod device;
 mod key;
 mod monitor;
 mod network;
@@ -24,7 +23,7 @@ mod problem;
 mod query;
 mod setup;
 
-pub(crate) use endpoint::{endpoints, set_endpoint};
+pub(crate) use device::{endpoints, set_endpoint};
 pub(crate) use key::PublicKey;
 pub(crate) use monitor::Tunnel;
 pub(crate) use network::Network;

@@ -1,8 +1,6 @@
-//! Computes the `ip` and `wg` commands that bring the interface to its configured state. It runs
-//! none of them.
+//! Computes the `ip` commands that bring the interface to its configured state. It runs none of
+//! them.
 
-use super::command::{Call, Purpose};
-use super::key::PrivateKey;
 use super::network::Network;
 use super::problem::Problem;
 use super::INTERFACE;
@@ -121,7 +119,7 @@ pub(super) fn payload(mtu: u32) -> u32 {
     mtu.saturating_sub(DATAGRAM_OVERHEAD).max(MTU_PAYLOAD_MIN.into())
 }
 
-/// The commands that bring the interface from its current state to the configured one. They are
+/// The arguments of the commands that give the interface its address, route and MTU. They are
 /// idempotent, so sessions with peers survive.
 ///
 /// `index` is the interface index to use if the interface has to be created.
@@ -130,8 +128,7 @@ pub(super) fn commands(
     links: &[Link],
     mtu: u32,
     index: Option<u32>,
-    key: &PrivateKey,
-) -> Result<Vec<Call>, Problem> {
+) -> Result<Vec<String>, Problem> {
     let network = config.network;
     let taken = |link: &&Link| {
         link.ifname != INTERFACE
@@ -150,52 +147,25 @@ pub(super) fn commands(
     }
     // If the interface disappears, its traffic must be dropped instead of following another route
     // in plaintext.
-    let net = network.to_string();
-    calls.push(ip_call(&["route", "replace", "blackhole", &net, "metric", WALL, "proto", PROTO]));
+    calls.push(format!("route replace blackhole {network} metric {WALL} proto {PROTO}"));
     let mut has_own = false;
     for (ip, prefix) in there.into_iter().flat_map(Link::addresses) {
         if (ip, prefix) == (own, len) {
             has_own = true;
         } else {
-            calls.push(ip_call(&["address", "del", &format!("{ip}/{prefix}"), "dev", INTERFACE]));
+            calls.push(format!("address del {ip}/{prefix} dev {INTERFACE}"));
         }
     }
     if !has_own {
-        calls.push(ip_call(&["address", "add", &format!("{own}/{len}"), "dev", INTERFACE]));
+        calls.push(format!("address add {own}/{len} dev {INTERFACE}"));
     }
-    calls.push(ip_call(&["link", "set", "dev", INTERFACE, "mtu", &mtu.to_string()]));
-    // Unlike `setconf`, this does not disturb existing peers.
-    let sync = Call::new("wg", &["syncconf", INTERFACE, "/dev/stdin"]);
-    let listen = Purpose::Listen(config.own_node().outer.port());
-    calls.push(sync.input(&settings(config, key)).purpose(listen));
-    calls.push(ip_call(&["link", "set", "dev", INTERFACE, "up"]).purpose(listen));
+    calls.push(format!("link set dev {INTERFACE} mtu {mtu}"));
     Ok(calls)
 }
 
-fn ip_call(args: &[&str]) -> Call {
-    Call::new("ip", args)
-}
-
-fn add(index: Option<u32>) -> Call {
-    let number = index.map(|index| index.to_string());
-    let mut args = vec!["link", "add", "name", INTERFACE];
-    args.extend(number.iter().flat_map(|number| ["index", number]));
-    args.extend(["type", "wireguard"]);
-    ip_call(&args).purpose(Purpose::Create)
-}
-
-/// The WireGuard configuration, which allows each peer only its own tunnel address.
-fn settings(config: &Config, key: &PrivateKey) -> String {
-    let own = config.own_node();
-    let (secret, port) = (key.reveal(), own.outer.port());
-    let mut text = format!("[Interface]\nPrivateKey = {secret}\nListenPort = {port}\n");
-    for node in config.nodes.iter().filter(|node| node.slot != config.own) {
-        let Some(public) = &node.key else { continue };
-        let (ip, outer) = (node.addr.ip(), node.outer);
-        text +=
-            &format!("[Peer]\nPublicKey = {public}\nAllowedIPs = {ip}/32\nEndpoint = {outer}\n");
-    }
-    text
+fn add(index: Option<u32>) -> String {
+    let index = index.map(|index| format!(" index {index}")).unwrap_or_default();
+    format!("link add name {INTERFACE}{index} type wireguard")
 }
 
 #[cfg(test)]

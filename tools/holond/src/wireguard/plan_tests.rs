@@ -2,9 +2,6 @@
 
 use super::super::tests::config;
 use super::*;
-use crate::wireguard::key;
-
-const SECRET: &str = "yAnz5TF+lXXJte14tji3zlMNq+hd2rYUIgJBgB3fBmk=";
 
 /// As iproute2 prints it.
 const LINKS: &str = r#"[
@@ -31,28 +28,20 @@ fn ours_with(addresses: &str, kind: &str) -> Vec<Link> {
 }
 
 fn planned(links: &[Link], index: Option<u32>) -> Result<Vec<String>, Problem> {
-    let calls = commands(&config(), links, 1420, index, &key::tests::private(SECRET))?;
-    Ok(calls.iter().map(ToString::to_string).collect())
+    commands(&config(), links, 1420, index)
 }
 
-const WALL: &str = "ip route replace blackhole 10.213.77.0/24 metric 65535 proto 177";
-const REST: [&str; 3] = [
-    "ip link set dev holon0 mtu 1420",
-    "wg syncconf holon0 /dev/stdin",
-    "ip link set dev holon0 up",
-];
+const WALL: &str = "route replace blackhole 10.213.77.0/24 metric 65535 proto 177";
+const REST: [&str; 1] = ["link set dev holon0 mtu 1420"];
 
 #[test]
 fn an_interface_is_made_from_nothing() {
     let calls = planned(&links(""), None).expect("a plan");
-    let first = [
-        "ip link add name holon0 type wireguard",
-        WALL,
-        "ip address add 10.213.77.1/24 dev holon0",
-    ];
+    let first =
+        ["link add name holon0 type wireguard", WALL, "address add 10.213.77.1/24 dev holon0"];
     assert_eq!(calls, [&first[..], &REST].concat());
     let again = planned(&links(""), Some(7)).expect("a plan");
-    assert_eq!(again[0], "ip link add name holon0 index 7 type wireguard");
+    assert_eq!(again[0], "link add name holon0 index 7 type wireguard");
 }
 
 #[test]
@@ -63,7 +52,7 @@ fn what_is_there_stays() {
     let old = r#"{"family":"inet","local":"10.9.9.1","prefixlen":24}"#;
     let calls = planned(&ours_with(old, "wireguard"), None).expect("a plan");
     let first =
-        [WALL, "ip address del 10.9.9.1/24 dev holon0", "ip address add 10.213.77.1/24 dev holon0"];
+        [WALL, "address del 10.9.9.1/24 dev holon0", "address add 10.213.77.1/24 dev holon0"];
     assert_eq!(calls, [&first[..], &REST].concat());
 }
 
@@ -80,28 +69,6 @@ fn what_belongs_to_others_is_refused_by_name() {
 }
 
 #[test]
-fn peers_may_speak_for_themselves_alone() {
-    let text = settings(&config(), &key::tests::private(SECRET));
-    assert_eq!(
-        text,
-        format!(
-            "[Interface]\nPrivateKey = {SECRET}\nListenPort = 7788\n\
-             [Peer]\nPublicKey = AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=\n\
-             AllowedIPs = 10.213.77.2/32\nEndpoint = 10.77.0.2:7788\n\
-             [Peer]\nPublicKey = AwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwM=\n\
-             AllowedIPs = 10.213.77.3/32\nEndpoint = 10.77.0.3:7788\n"
-        )
-    );
-}
-
-#[test]
-fn the_key_is_in_no_argument() {
-    let calls = commands(&config(), &links(""), 1420, None, &key::tests::private(SECRET));
-    let shown = format!("{calls:?}");
-    assert!(shown.contains("syncconf") && !shown.contains(SECRET), "{shown}");
-}
-
-#[test]
 fn the_tunnel_fits_the_narrowest_way() {
     let all = links(r#"{"ifindex":4,"ifname":"eth2","mtu":9000}"#);
     let of = |text: &str| mtu(&all, &serde_json::from_str::<Vec<Route>>(text).expect("routes"));
@@ -113,17 +80,6 @@ fn the_tunnel_fits_the_narrowest_way() {
     assert_eq!(of(r#"[{"dev":"lo"}]"#), 8980);
     assert_eq!(of(r#"[{"dev":"eth1","metrics":[{"mtu":576}]}]"#), 576);
     assert_eq!((payload(1420), payload(576), payload(8980)), (1392, 1232, 8952));
-}
-
-#[test]
-fn commands_that_can_fail_for_a_known_cause_are_marked() {
-    let calls =
-        commands(&config(), &[], 1420, None, &key::tests::private(SECRET)).expect("no conflict");
-    let marked = calls.iter().map(|call| call.purpose).filter(|it| *it != Purpose::Other);
-    assert_eq!(
-        marked.collect::<Vec<_>>(),
-        [Purpose::Create, Purpose::Listen(7788), Purpose::Listen(7788)]
-    );
 }
 
 #[test]

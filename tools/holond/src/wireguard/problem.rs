@@ -35,9 +35,6 @@ pub(crate) enum Problem {
     /// The private key's file can't be used: its path, and why.
     #[error("{0}: {1}")]
     KeyFile(String, KeyError),
-    /// The output of `wg` is not a key.
-    #[error("`wg` did not print a key: {0}")]
-    Key(KeyError),
     /// The private key does not belong to the public one in `nodes.toml`.
     #[error(
         "nodes.toml gives this node the key {given}, but its real key is {own}: correct nodes.toml \
@@ -58,6 +55,9 @@ pub(crate) enum Problem {
     /// A command failed: its command line, and its error output.
     #[error("`{0}` failed: {1}")]
     Failed(String, String),
+    /// WireGuard has refused a request, for this reason.
+    #[error("WireGuard has refused a request about {INTERFACE}: {0}")]
+    Request(String),
 }
 
 impl Problem {
@@ -72,10 +72,9 @@ impl Problem {
             Self::NotOurs => "interface-taken",
             Self::Gone => "interface-gone",
             Self::KeyFile(..) => "key-file",
-            Self::Key(_) => "no-key",
             Self::OtherKey { .. } => "other-key",
             Self::Bound(..) => "bound-elsewhere",
-            Self::Failed(..) => "command-failed",
+            Self::Failed(..) | Self::Request(_) => "command-failed",
         }
     }
 

@@ -1,11 +1,10 @@
 //! Queries the state of the tunnel: interfaces, routes, and the latest handshake with each peer.
 
-use super::command::{self, Call, Purpose};
+use super::device::{self, Peers};
 use super::problem::Problem;
-use super::{diagnose, plan, INTERFACE};
+use super::{command, plan, INTERFACE};
 use crate::config::{Config, NodeConfig};
 use holon_api::rows::TunnelPeerRow;
-use std::collections::HashMap;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -64,21 +63,17 @@ impl Handshake {
 
 /// The last handshake with each peer, by slot.
 pub(crate) fn handshakes(config: &Config) -> Result<Vec<(u32, Handshake)>, Problem> {
-    let call = Call::new("wg", &["show", INTERFACE, "latest-handshakes"]);
-    let text = diagnose::run(&call.purpose(Purpose::Query))?;
+    let known = device::peers()?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    Ok(of_peers(config, &text, now))
+    Ok(of_peers(config, &known, now))
 }
 
-fn of_peers(config: &Config, text: &str, now_s: u64) -> Vec<(u32, Handshake)> {
-    let lines = text.lines().filter_map(|line| line.split_once('\t'));
-    let times: HashMap<&str, u64> =
-        lines.filter_map(|(key, time)| Some((key, time.trim().parse().ok()?))).collect();
+fn of_peers(config: &Config, known: &Peers, now_s: u64) -> Vec<(u32, Handshake)> {
     let peers = config.nodes.iter().filter(|node| node.slot != config.own);
-    let last = |node: &NodeConfig| match times.get(node.key.as_ref()?.as_str())? {
+    let last = |node: &NodeConfig| match known.get(&node.key.as_ref()?.bytes())?.last_handshake_s {
         0 => Some(Handshake::Never),
         // It lies in the future if the clock has been set back.
-        time => Some(match now_s.saturating_sub(*time) {
+        time => Some(match now_s.saturating_sub(time) {
             age if age <= FRESH_S => Handshake::Fresh(age),
             age => Handshake::Stale(age),
         }),
@@ -103,30 +98,27 @@ pub(super) fn rows(config: &Config, handshakes: &[(u32, Handshake)]) -> Vec<Tunn
 
 /// All interfaces.
 pub(super) fn links() -> Result<Vec<plan::Link>, Problem> {
-    json(&Call::new("ip", &["-json", "-details", "address", "show"]))
+    json("-details address show")
 }
 
 /// The address at which other machines most likely reach this one.
 pub(crate) fn own_address(hostname: &str) -> Option<IpAddr> {
     let named = (hostname, 0).to_socket_addrs().into_iter().flatten();
     let named: Vec<IpAddr> = named.map(|addr| addr.ip()).collect();
-    let default = json::<plan::Route>(&Call::new("ip", &["-json", "route", "show", "default"]));
+    let default = json::<plan::Route>("route show default");
     plan::own_address(&links().ok()?, &named, &default.unwrap_or_default())
 }
 
 /// The routes to the peers. A peer that is unreachable has none.
 pub(super) fn routes(config: &Config) -> Vec<plan::Route> {
     let peers = config.nodes.iter().filter(|node| node.slot != config.own);
-    let ways = peers.map(|node| {
-        let to = node.outer.ip().to_string();
-        json::<plan::Route>(&Call::new("ip", &["-json", "route", "get", &to]))
-    });
+    let ways = peers.map(|node| json::<plan::Route>(&format!("route get {}", node.outer.ip())));
     ways.filter_map(Result::ok).flatten().collect()
 }
 
-fn json<T: for<'a> serde::Deserialize<'a>>(call: &Call) -> Result<Vec<T>, Problem> {
-    let text = command::output(call)?;
-    let odd = |error| Problem::Failed(call.to_string(), format!("unexpected output: {error}"));
+fn json<T: for<'a> serde::Deserialize<'a>>(args: &str) -> Result<Vec<T>, Problem> {
+    let text = command::ip(&format!("-json {args}"))?;
+    let odd = |error| Problem::Failed(format!("ip {args}"), format!("unexpected output: {error}"));
     serde_json::from_str(&text).map_err(odd)
 }
 
@@ -135,19 +127,18 @@ mod tests {
     use super::super::tests::config;
     use super::*;
 
-    const SECOND: &str = "AgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgI=";
-    const THIRD: &str = "AwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwM=";
-
     #[test]
     fn handshakes_are_told_by_their_age() {
-        let text = format!("{SECOND}\t1000\n{THIRD}\t0\n");
-        let of = |now| of_peers(&config(), &text, now);
+        let peer = |(key, last_handshake_s)| {
+            ([key; 32], device::Peer { endpoint: None, last_handshake_s })
+        };
+        let known = Peers::from([(2, 1000), (3, 0)].map(peer));
+        let of = |now| of_peers(&config(), &known, now);
         assert_eq!(of(1180), [(1, Handshake::Fresh(180)), (2, Handshake::Never)]);
         assert_eq!(of(1181)[0], (1, Handshake::Stale(181)));
         assert_eq!(of(900)[0], (1, Handshake::Fresh(0)), "a clock that was set back");
-        let odd = format!("nonsense\n{SECOND}\tx\n{THIRD}\n");
         assert_eq!(
-            of_peers(&config(), &odd, 1),
+            of_peers(&config(), &Peers::new(), 1),
             [(1, Handshake::Unknown), (2, Handshake::Unknown)]
         );
     }

@@ -1,15 +1,18 @@
 //! Creates and removes the WireGuard tunnel.
 
-use super::{command, diagnose, key, plan, query, Problem, INTERFACE};
+use super::{command, device, key, plan, query, Problem, INTERFACE};
 use crate::config::{Config, Encryption};
 use anyhow::Context;
 use nix::fcntl::{Flock, FlockArg};
 use std::fs::{self, File};
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 /// The sysctl with the address and interface that the module is bound to.
 const BOUND: &str = "/proc/sys/holon/wire";
+
+const DRIVER: &str = "/sys/module/wireguard";
 
 /// The lock file for changes to the tunnel.
 const TURN: &str = "/run/holon/wire.lock";
@@ -105,13 +108,34 @@ fn make(config: &Config, bound: Option<Bound>) -> Result<Binding, Problem> {
     let mtu = plan::mtu(&links, &routes);
     // A module that is already bound knows the interface by its index.
     let index = bound.map(|bound| bound.ifindex).filter(|index| *index != 0);
-    for call in plan::commands(config, &links, mtu, index, &key)? {
-        diagnose::run(&call)?;
+    for args in plan::commands(config, &links, mtu, index)? {
+        command::ip(&args).map_err(|problem| match problem {
+            // Creating an interface loads the driver if the kernel has one.
+            Problem::Failed(_, why) if !Path::new(DRIVER).exists() => Problem::NoWireguard(why),
+            problem => problem,
+        })?;
     }
+    device::configure(config, &key)?;
+    // An interface that is down binds its port only now, and the status of `ip` names no cause.
+    command::ip(&format!("link set dev {INTERFACE} up")).map_err(|problem| {
+        let port = own.outer.port();
+        if is_bound(port) {
+            Problem::PortTaken(port)
+        } else {
+            problem
+        }
+    })?;
     let links = query::links()?;
     let made = plan::ours(&links).ok_or(Problem::Gone)?;
     let fits = if config.mtu == 0 { plan::payload(mtu) } else { config.mtu };
     Ok(Binding { ifindex: made.ifindex, mtu: fits })
+}
+
+/// WireGuard needs the port for both IP versions.
+fn is_bound(port: u16) -> bool {
+    let any: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    any.into_iter()
+        .any(|ip| UdpSocket::bind((ip, port)).is_err_and(|e| e.kind() == ErrorKind::AddrInUse))
 }
 
 /// This node's `key` line for `nodes.toml`. Generates the key if there is none.
@@ -121,7 +145,7 @@ pub fn key_line() -> anyhow::Result<String> {
 
 /// This node's public key. Generates the key if there is none.
 pub(crate) fn own_key() -> Result<key::PublicKey, Problem> {
-    key::ensure(Path::new(key::PATH))?.public()
+    Ok(key::ensure(Path::new(key::PATH))?.public())
 }
 
 /// The secret that this node shares with each peer that has a key, by slot.
@@ -134,7 +158,7 @@ pub(crate) fn shared_secrets(config: &Config) -> Result<Vec<(u32, [u8; 32])>, Pr
 /// This node's private key, if it is the one in `nodes.toml`.
 fn listed_key(config: &Config) -> Result<key::PrivateKey, Problem> {
     let key = key::ensure(Path::new(key::PATH))?;
-    let own = key.public()?;
+    let own = key.public();
     match config.own_node().key.as_ref().filter(|given| **given != own) {
         Some(given) => Err(Problem::OtherKey { given: given.clone(), own }),
         None => Ok(key),
@@ -155,15 +179,21 @@ pub fn take_down() -> anyhow::Result<()> {
 /// Removes the interface with its peers, and the blackhole route.
 fn remove() -> Result<(), Problem> {
     if plan::ours(&query::links()?).is_some_and(plan::Link::is_wireguard) {
-        command::output(&command::Call::new("ip", &["link", "delete", "dev", INTERFACE]))?;
+        command::ip(&format!("link delete dev {INTERFACE}"))?;
     }
-    let routes = ["route", "flush", "type", "blackhole", "proto", plan::PROTO];
-    command::output(&command::Call::new("ip", &routes)).map(drop)
+    command::ip(&format!("route flush type blackhole proto {}", plan::PROTO)).map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bound_port_is_detected() {
+        let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
+        assert!(is_bound(socket.local_addr().expect("bound").port()));
+        assert!(!is_bound(0), "port 0 selects a free one");
+    }
 
     #[test]
     fn where_the_module_talks_is_read() {
