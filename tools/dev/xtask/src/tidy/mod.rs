@@ -7,6 +7,7 @@ mod kernel;
 mod leftovers;
 mod licence;
 mod links;
+mod manual;
 mod modules;
 mod removals;
 mod shims;
@@ -39,6 +40,7 @@ pub fn check_files(files: &[File]) -> Vec<Offence> {
     expiry::check(files, &mut offences);
     forwarded::check(files, &mut offences);
     links::check(files, &mut offences);
+    manual::check(files, &mut offences);
     modules::check(files, &mut offences);
     shims::check(files, &mut offences);
     unused::check(files, &mut offences);
