@@ -1,8 +1,5 @@
 //! A node is rebooted or halted without having been drained first.
 
-use std::fs;
-use std::time::Duration;
-
 use anyhow::{ensure, Context, Result};
 
 use crate::instance::control::Boot;
@@ -13,14 +10,11 @@ use crate::support::cluster::{eventually, exit, Cluster, SOON};
 use crate::support::counters::{self, until_changed, STARTED};
 use crate::support::counting;
 use crate::support::homes::{field, Worker};
+use crate::support::reboots::{console, go_down, DOWN};
 use crate::switch::Faults;
 
-/// The time limit for a shutdown under emulation.
-const DOWN: Duration = Duration::from_secs(300);
 /// The timeout of the drain at shutdown. It always expires, because one process cannot move.
 const DRAIN_S: u64 = 100;
-/// The kernel's last message before a reboot.
-const RESTARTS: &str = "reboot: Restarting system";
 const HALTED: &str = "reboot: System halted";
 /// What a shutdown says every 10 s while it waits beyond its deadline.
 const OVERTIME: &str = "memory is still being transferred";
@@ -84,23 +78,6 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     counting::finished(cluster, 1, fixed, FIXED)?;
     let home = if moved.node == "node1" { 1 } else { 3 };
     counting::finished(cluster, home, again, AGAIN)
-}
-
-/// Reboots node2, and returns what its console has shown. The boot is still under way afterwards.
-pub(super) fn go_down(cluster: &mut Cluster) -> Result<String> {
-    let before = console(cluster)?.len();
-    let said = |cluster: &mut Cluster| -> Result<String> {
-        Ok(String::from_utf8_lossy(&console(cluster)?[before..]).into_owned())
-    };
-    // The connection may close before the status arrives.
-    cluster.capture(2, "systemctl reboot")?;
-    eventually("node2 to go down", DOWN, || Ok(said(cluster)?.contains(RESTARTS).then_some(())))?;
-    let said = said(cluster)?;
-    // After a reset QEMU keeps the code that it has translated, and each store to such a page is
-    // slow. Unpacking the kernel over them can take a quarter of an hour, so use a new QEMU.
-    cluster.kill(2)?;
-    cluster.instance().start(2, Boot::Cold)?;
-    Ok(said)
 }
 
 /// With the packaged configuration, a job keeps writing while its node reboots, and returns with
@@ -238,9 +215,4 @@ fn fixed_guest(cluster: &Cluster) -> Result<u32> {
     let limit = format!("s/^shutdown_drain_s = .*/shutdown_drain_s = {DRAIN_S}/");
     cluster.sh(2, &format!("sed -i '{limit}' /etc/holon/nodes.toml"))?;
     Ok(job)
-}
-
-/// The console log of node2.
-fn console(cluster: &mut Cluster) -> Result<Vec<u8>> {
-    Ok(fs::read(cluster.instance().config.file(2, "serial.log"))?)
 }

@@ -6,15 +6,14 @@ use anyhow::{ensure, Result};
 
 use crate::place;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::volumes::{
+    finish, has_lines, is_whole, refused, start, start_with, succeeds, synced, verify, writes,
+    DOWN, IMAGE,
+};
 use crate::support::{network, packages};
 use crate::switch::Faults;
 
-/// Appends its epoch and a number to a file, and prints each line after it has been synced.
-const WRITER: &str = "cd /vol/data; while n=$((n + 1)); echo $HOLON_EPOCH $n >>ledger && \
-    sync ledger .; do echo synced $HOLON_EPOCH $n; sleep 0.5; done";
 const ISCSI: &str = "/var/tmp/iscsi.sh";
-const IMAGE: &str = "/var/lib/holon-volumes/data.img";
-const DOWN: &str = "drbdsetup down $(basename /run/holon/volumes/*.res .res)";
 
 /// The owner of an iSCSI disk is paused amid its writes, and resumes after the takeover.
 pub(crate) fn disk(cluster: &mut Cluster) -> Result<()> {
@@ -294,70 +293,7 @@ fn create_after_refusals(cluster: &Cluster, device: &str) -> Result<()> {
     cluster.sh(2, &format!("{create} --overwrite")).map(drop)
 }
 
-fn succeeds(cluster: &Cluster, node: usize, line: &str) -> Result<()> {
-    eventually(&format!("`{line}` to succeed on node{node}"), 2 * SOON, || {
-        Ok(cluster.capture(node, line)?.status.success().then_some(()))
-    })
-}
-
 fn isolate_node1(cluster: &mut Cluster, down: bool) -> Result<()> {
     let faults = Faults { down, ..Faults::default() };
     [2, 3].into_iter().try_for_each(|node| network::between(cluster, 1, node, faults))
-}
-
-fn refused(cluster: &Cluster, node: usize, line: &str, why: &str) -> Result<()> {
-    let output = cluster.capture(node, &format!("exec 2>&1; {line}"))?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    ensure!(!output.status.success() && said.contains(why), "`{line}` has said: {said}");
-    Ok(())
-}
-
-fn start(cluster: &Cluster) -> Result<u32> {
-    start_with(cluster, "")
-}
-
-fn start_with(cluster: &Cluster, more: &str) -> Result<u32> {
-    let options = "--name writer --restart always --on node1 --uid user --volume data";
-    let job = cluster.run_as_root(1, &format!("{options} {more} -- sh -c '{WRITER}'"))?;
-    writes(cluster, 1, job).map(|()| job)
-}
-
-/// The lines that the job has reported as synced while it ran on a node.
-fn synced(cluster: &Cluster, node: usize, job: u32) -> Result<String> {
-    cluster.sh(node, &format!("sed -n 's/^synced //p' /var/log/holon/job-{job}.out || true"))
-}
-
-fn writes(cluster: &Cluster, node: usize, job: u32) -> Result<()> {
-    eventually(&format!("the service to write on node{node}"), 2 * SOON, || {
-        Ok((synced(cluster, node, job)?.lines().count() > 2).then_some(()))
-    })
-}
-
-fn is_whole(cluster: &Cluster) -> Result<()> {
-    eventually("both copies to be current", 2 * SOON, || {
-        Ok((cluster.json(2, "volume list")?["items"][0]["state"] == "ok").then_some(()))
-    })
-}
-
-fn finish(cluster: &Cluster, job: u32) -> Result<()> {
-    let stop = format!("clusterctl job kill {job} && clusterctl job wait {job}");
-    cluster.sh(2, &format!("{stop}; clusterctl volume remove data")).map(drop)
-}
-
-/// Checks that a device has what the job has synced on node1 and on node2.
-fn verify(cluster: &Cluster, job: u32, node: usize, device: &str) -> Result<()> {
-    let logs = [synced(cluster, 1, job)?, synced(cluster, 2, job)?];
-    ensure!(logs.iter().all(|it| !it.is_empty()), "a log is empty: {logs:?}");
-    has_lines(cluster, node, device, &logs.join("\n"))
-}
-
-/// Checks the file system on a device, and that it has the lines in the order of epochs.
-fn has_lines(cluster: &Cluster, node: usize, device: &str, lines: &str) -> Result<()> {
-    let read = format!("e2fsck -fn {device} >&2 && debugfs -R 'cat ledger' {device}");
-    let ledger = cluster.sh(node, &read)?;
-    let lost = lines.lines().find(|line| !ledger.lines().any(|it| it == *line));
-    ensure!(lost.is_none(), "node{node} lacks {lost:?}, which was synced:\n{ledger}");
-    let epochs = ledger.lines().map(|line| line.split(' ').next()?.parse::<u32>().ok());
-    ensure!(epochs.is_sorted(), "two runs have written at the same time:\n{ledger}");
-    Ok(())
 }

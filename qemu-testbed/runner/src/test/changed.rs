@@ -81,6 +81,8 @@ const AREAS: &[(&str, &[&str])] = &[
     ("qemu-testbed/runner/src/support/environments", &["software-"]),
     ("qemu-testbed/scenario/software/", &["software-"]),
     ("qemu-testbed/runner/src/support/cpus", CPUS),
+    ("qemu-testbed/runner/src/support/reboots", &["reboot", "volume-reboot"]),
+    ("qemu-testbed/runner/src/support/volumes", &["volume-"]),
     ("qemu-testbed/runner/src/support/runtimes", &["runtime-"]),
     ("qemu-testbed/runner/src/support/soak/", &["soak"]),
     ("qemu-testbed/scenario/soak/", &["soak"]),

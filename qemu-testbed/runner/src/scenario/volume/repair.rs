@@ -2,12 +2,14 @@
 
 use anyhow::{ensure, Result};
 
-use super::{finish, has_lines, is_whole, refused, start, succeeds, synced, writes, DOWN, IMAGE};
 use crate::instance::control::Boot;
 use crate::instance::ready;
-use crate::scenario::reboot::go_down;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::packages;
+use crate::support::reboots::go_down;
+use crate::support::volumes::{
+    finish, has_lines, is_whole, refused, start, succeeds, synced, writes, DOWN, IMAGE,
+};
 
 /// The file behind node2's device.
 const DISK: &str = "/var/tmp/standby.img";
