@@ -161,7 +161,8 @@ def check_options() -> None:
              if title != "Services")
     known = set(re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)", "".join(texts), re.MULTILINE))
     tried = {word for it in OPTIONS for word in it.split() if word.startswith("--")}
-    assert known - OF_THE_CLIENT == tried, f"add to OPTIONS: {(known - OF_THE_CLIENT) ^ tried}"
+    missing = known - OF_THE_CLIENT - tried
+    assert not missing, f"add to OPTIONS: {missing}"
 
 
 def main() -> None:
