@@ -55,10 +55,6 @@ impl From<std::io::Error> for KeyError {
 pub(crate) struct PublicKey(String, [u8; 32]);
 
 impl PublicKey {
-    pub(crate) fn as_str(&self) -> &str {
-        &self.0
-    }
-
     pub(super) fn bytes(&self) -> [u8; 32] {
         self.1
     }

@@ -33,7 +33,7 @@ fn the_public_key_is_derived_as_wireguard_does_it() {
         hex::encode(public.bytes()),
         "8520f0098930a754748b7ddcb43ef75a0dbf3a0d26381af4eba4a98eaa9b4e6a"
     );
-    assert_eq!(public.as_str().parse(), Ok(public.clone()));
+    assert_eq!(public.to_string().parse(), Ok(public));
 }
 
 #[test]
