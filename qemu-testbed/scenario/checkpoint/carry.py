@@ -235,7 +235,8 @@ def rolled_back() -> None:
     with killing(sh(run, work)) as job:
         eventually("the first half", lambda: "step 6" in sh(f"clusterctl job logs {job}"))
         sh(f"clusterctl job exec {job} -- sh -ec 'echo 1 >{work}/rows'")
-        before = sh(f"clusterctl checkpoint {job} >/dev/null; echo mine >>rows; {DIGESTS}", work)
+        sh(f"clusterctl checkpoint {job}")
+        before = sh(f"echo mine >>rows; {DIGESTS}", work)
         sh(f"clusterctl migrate {job} --to node2")
         sh(f"clusterctl job kill {job} -s USR1")
         eventually("the second half", lambda: "step 12" in sh(f"clusterctl job logs {job}"))
