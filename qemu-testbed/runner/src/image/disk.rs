@@ -252,12 +252,16 @@ pub(super) fn write_disk(root: &Path, label: &str, disk: &Path) -> Result<()> {
 
 /// The ordinary user whose jobs the scenarios run.
 fn add_user(root: &Path) -> Result<()> {
-    if root.join("home/user").exists() {
+    if has_user(root)? {
         return Ok(());
     }
     let mut command = Command::new("chroot");
     command.arg(root).args(["useradd", "-m", "-u", "1000", "-s", "/bin/bash", "user"]);
     process::output(&mut command).map(drop)
+}
+
+fn has_user(root: &Path) -> Result<bool> {
+    Ok(fs::read_to_string(root.join("etc/passwd"))?.lines().any(|it| it.starts_with("user:")))
 }
 
 /// Puts the module into the kernel's index before there is one: installing it is much quicker then.
@@ -278,6 +282,17 @@ fn index_module(root: &root::Root) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_home_directory_is_not_yet_a_user() -> Result<()> {
+        let root = tempfile::tempdir()?;
+        ["etc", "home/user"].iter().try_for_each(|it| fs::create_dir_all(root.path().join(it)))?;
+        for (passwd, is_there) in [("root:x:0\n", false), ("root:x:0\nuser:x:1000\n", true)] {
+            fs::write(root.path().join("etc/passwd"), passwd)?;
+            assert_eq!(has_user(root.path())?, is_there);
+        }
+        Ok(())
+    }
 
     #[test]
     fn only_the_copy_loses_the_toolchain() -> Result<()> {

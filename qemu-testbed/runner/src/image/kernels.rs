@@ -70,7 +70,10 @@ fn ensure_from(
         if part.exists() {
             fs::remove_dir_all(&part)?;
         }
+        // Making a disk changes the root, and a copy must not have half of that.
+        let image_lock = place::lock("image")?;
         process::output(Command::new("cp").arg("-a").arg(&stock.path).arg(&part))?;
+        drop(image_lock);
         let file = File::create(&log).with_context(|| format!("create {}", log.display()))?;
         let mut command = Command::new("unshare");
         command.args(["--mount", "--propagation", "private"]).arg(&script).arg(&part).arg(&recipe);
