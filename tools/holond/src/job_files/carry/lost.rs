@@ -106,18 +106,41 @@ pub(super) fn note_run(it: &JobFiles, record: &JobRecord) -> Result<()> {
 /// Notes a run that has begun here in the copies of an earlier one, or in those of a restore. The
 /// caller has the claim, and has disposed of the copies that the record does not name.
 pub(super) fn follow_run(it: &JobFiles, record: &JobRecord) -> Result<()> {
+    if !is_unnoted(it, record) {
+        return Ok(());
+    }
+    let parent = Place::parent_of(&it.node, record);
+    it.carried.copies.receipts.lock().retain(|copy, _| !copy.starts_with(&parent));
+    note_run(it, record)
+}
+
+fn is_unnoted(it: &JobFiles, record: &JobRecord) -> bool {
     let own = it.node.own();
     let is_here = record.home == own && record.moving_to.is_none() && record.has_copy_on(own);
     if !is_here || record.state() != JobState::Running {
-        return Ok(());
+        return false;
     }
     let (parent, name) = note_path(it, record);
     let then = super::baseline::load::<JobRecord>(&parent.join(name)).ok().flatten();
-    if then.is_some_and(|then| losses(&then) == losses(record)) {
+    then.is_none_or(|then| losses(&then) != losses(record))
+}
+
+/// Notes a run that leaves before the next tick, whose copies would pass for those of a lost one.
+/// `record` precedes the move. Beside a copy that it does not name, the old note has to stay.
+pub(super) fn follow_leaving_run(it: &JobFiles, record: &JobRecord) -> Result<()> {
+    if !is_unnoted(it, record) {
         return Ok(());
     }
-    it.carried.copies.receipts.lock().retain(|copy, _| !copy.starts_with(&parent));
-    note_run(it, record)
+    let _claim = it.carried.claim(record.job);
+    let named = record.carried.iter().filter(|one| one.copy_on == Some(it.node.own()));
+    let named = Vec::from_iter(named.map(|one| Place::at(&it.node, record, one.path()).copy()));
+    let copies = entries(&Place::parent_of(&it.node, record))?.0;
+    if copies.iter().any(|copy| !named.contains(copy)) {
+        return Ok(());
+    }
+    // After a crash, the note must not be ahead of the record.
+    store::commit(&it.cluster)?;
+    follow_run(it, record)
 }
 
 /// The subdirectories and the files of a job's directory, if that exists.

@@ -52,6 +52,9 @@ impl<'a> Departure<'a> {
         (record, to): (&JobRecord, u32),
         progress: &'a dyn Fn(u64),
     ) -> Result<Self, Blocked> {
+        if let Err(error) = lost::follow_leaving_run(it, &job.record) {
+            log::warn!("job {}: its copies here will be kept: {error:#}", record.job);
+        }
         let open = |(index, carried): (usize, &Carried)| {
             let tree = survey::tree(it, job, carried)?;
             Ok((carried.clone(), Feed::open(it, (record, index), tree, to, Purpose::Arrival)?))

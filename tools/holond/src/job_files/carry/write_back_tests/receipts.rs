@@ -291,6 +291,24 @@ fn an_arriving_portable_job_notes_its_run_and_keeps_the_copy_of_a_lost_one() {
 }
 
 #[test]
+fn a_restored_run_that_leaves_at_once_leaves_only_what_was_lost() {
+    holon_simkit::needs_root!();
+    for has_lost_copy in [false, true] {
+        let bench = Bench::new(false, ":");
+        bench.work_in_copy();
+        let restored = bench.record().in_run(bench.record().restarts() + 1);
+        assert!(bench.it.cluster.state().jobs.merge(restored.clone()));
+        if has_lost_copy {
+            sh(&bench.place().parent, "mkdir other; echo lost >other/only");
+        }
+        lost::follow_leaving_run(&bench.it, &restored).expect("noted");
+        bench.hear(|it| it.carried[0].copy_on = None);
+        assert!(!bench.copy.exists());
+        assert_eq!(bench.kept_sets().len(), if has_lost_copy { 2 } else { 0 });
+    }
+}
+
+#[test]
 fn the_copy_of_a_move_that_was_never_confirmed_outlasts_a_kill() {
     holon_simkit::needs_root!();
     let bench = Bench::new(false, ":");
