@@ -152,8 +152,8 @@ mod tests {
         };
         let peers = vec![peer([9; 32], Flags::RemoveMe, []), listed(2), listed(3)];
         assert_eq!(
-            settings(&config(), &private([7; 32]), &present),
-            [Attribute::PrivateKey([7; 32]), Attribute::ListenPort(7788), Attribute::Peers(peers)]
+            settings(&config(), &private([64; 32]), &present),
+            [Attribute::PrivateKey([64; 32]), Attribute::ListenPort(7788), Attribute::Peers(peers)]
         );
     }
 

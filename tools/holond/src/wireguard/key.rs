@@ -84,9 +84,13 @@ impl fmt::Display for PublicKey {
 pub(super) struct PrivateKey([u8; 32]);
 
 impl PrivateKey {
-    /// The secret, which must be passed only to the kernel.
+    /// The secret, which must be passed only to the kernel. That stores it clamped, and ends all
+    /// sessions whenever it is given other bytes than those.
     pub(super) fn reveal(&self) -> [u8; 32] {
-        self.0
+        let mut key = self.0;
+        key[0] &= 0xf8;
+        key[31] = key[31] & 0x7f | 0x40;
+        key
     }
 
     /// The X25519 secret that only the holders of these two keys can compute.

@@ -37,6 +37,13 @@ fn the_public_key_is_derived_as_wireguard_does_it() {
 }
 
 #[test]
+fn the_kernel_gets_the_bytes_that_it_stores() {
+    let (raw, clamped) = (private([0xbf; 32]), private([0xbf; 32]).reveal());
+    assert_eq!([clamped[0], clamped[1], clamped[31]], [0xb8, 0xbf, 0x7f]);
+    assert_eq!(private(clamped).public(), raw.public());
+}
+
+#[test]
 fn a_written_key_is_read_and_nobody_elses() {
     let dir = tempfile::tempdir().expect("created");
     let file = dir.path().join("wireguard.key");
