@@ -14,7 +14,7 @@ const VERSION: u8 = 1;
 /// The most that the kernel puts into one datagram of a dump.
 const DATAGRAM_LEN_MAX: usize = 32 << 10;
 
-/// It need not block, because the kernel has queued a reply when the write or the last read returns.
+/// It need not block: the kernel has queued a reply when the write or the last read returns.
 pub(crate) fn socket() -> io::Result<File> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     Ok(socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(netlink::GENERIC))?.into())

@@ -22,11 +22,11 @@ mod tests {
     #[test]
     fn all_pages_share_one_budget() {
         let count = |other: &str| {
-            let full = File::new("docs/a.md", &"word ".repeat(WORDS_MAX));
+            let full = File::new("docs/guide/install.md", &"word ".repeat(WORDS_MAX));
             let mut offences = Vec::new();
             check(&[full, File::new(other, "word")], &mut offences);
             offences.len()
         };
-        assert_eq!(["README.md", "docs/guide/b.md"].map(count), [0, 1]);
+        assert_eq!(["README.md", "docs/reference/rules.md"].map(count), [0, 1]);
     }
 }

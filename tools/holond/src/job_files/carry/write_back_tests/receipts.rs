@@ -299,7 +299,10 @@ fn a_restored_run_that_leaves_at_once_leaves_only_what_was_lost() {
         let restored = bench.record().in_run(bench.record().restarts() + 1);
         assert!(bench.it.cluster.state().jobs.merge(restored.clone()));
         if has_lost_copy {
-            sh(&bench.place().parent, "mkdir other; echo lost >other/only");
+            let other = bench.place().parent.join("other");
+            fs::create_dir(&other)
+                .and_then(|()| fs::write(other.join("only"), "lost"))
+                .expect("made");
         }
         lost::follow_leaving_run(&bench.it, &restored).expect("noted");
         bench.hear(|it| it.carried[0].copy_on = None);
