@@ -122,6 +122,11 @@ impl Original {
         let origin = Origin { top: tree.place.clone(), job: Some(record.job), label: label.into() };
         replaced::recover(it, &record.account, Some(&tree.place))?;
         let place = Place::of(&it.node, record, index);
+        // Nothing has synced what a lost run has written. A file that equals the checkpoint's is
+        // not written again, and would be only in the page cache when the job's copy is deleted.
+        if place.ancestor().try_exists()? {
+            unsynced::sync(it, record, index)?;
+        }
         let mut this = Self {
             node: it.node.clone(),
             record: record.clone(),

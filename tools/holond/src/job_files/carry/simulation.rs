@@ -110,6 +110,16 @@ fn try_seed(rig: &Rig, seed: u64, forced: Option<(u64, Blow)>) -> Report {
     }
 }
 
+/// In the first, a file that a lost run had not synced was lost after the job's end.
+#[test]
+fn the_seeds_that_have_failed_keep_the_promises() {
+    alone(|rig| {
+        for report in [5487, 6223].map(|seed| try_seed(rig, seed, None)) {
+            assert!(report.broken.is_none(), "{report}");
+        }
+    });
+}
+
 #[test]
 fn a_batch_of_seeds_keeps_the_promises() {
     alone(|rig| {

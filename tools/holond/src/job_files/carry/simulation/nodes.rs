@@ -232,6 +232,13 @@ impl Nodes {
         self.state.lock().daemons[slot as usize] = Some(it);
     }
 
+    pub(super) fn has_record(&self) -> bool {
+        SLOTS
+            .into_iter()
+            .filter_map(|slot| self.daemon(slot))
+            .any(|it| it.cluster.job(JOB).is_some())
+    }
+
     /// Gives all daemons the job's newest record, and returns it.
     pub(super) fn exchange(&self) -> JobRecord {
         let all = Vec::from_iter(SLOTS.into_iter().filter_map(|slot| self.daemon(slot)));

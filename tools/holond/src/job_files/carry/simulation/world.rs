@@ -293,7 +293,13 @@ impl<'a> World<'a> {
         }
         match progress.cut {
             Some(slot) => self.cut_power(slot),
-            None if self.rig.nodes.has_dead() => self.restart_daemons(),
+            None if self.rig.nodes.has_dead() => {
+                self.restart_daemons();
+                // A daemon that has died before it stored the record would wait for the other.
+                if !self.rig.nodes.has_record() {
+                    self.boot();
+                }
+            }
             None => {}
         }
         result.ok()
