@@ -81,7 +81,7 @@ pub(crate) struct CheckTogether(pub(crate) LeaveTogether);
 request!(CheckTogether => Result<Vec<(u32, Belongings)>, Blocked>);
 
 /// Asks whether the receiver can give jobs one copy. Release 0.3.0 does not know this.
-/// Only for cluster version 10.
+/// Only for cluster version 10. Its handler has to stay one release longer, for the nodes that ask.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct OfferGroup;
 request!(OfferGroup => ());

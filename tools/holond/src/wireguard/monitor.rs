@@ -55,7 +55,7 @@ impl Tunnel {
 
     /// Notes an event for each peer that is down and with which there is no handshake, once.
     pub(crate) fn watch(&self, config: &Config, events: &EventLog, is_up: impl Fn(u32) -> bool) {
-        // Looking means running `wg`, which is not worth it while every peer is up.
+        // Asking WireGuard is not worth it while every peer is up.
         let all_up = config.nodes.iter().all(|peer| is_up(peer.slot));
         if all_up {
             return self.told.lock().clear();

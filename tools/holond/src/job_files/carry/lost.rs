@@ -126,7 +126,8 @@ fn is_unnoted(it: &JobFiles, record: &JobRecord) -> bool {
 }
 
 /// Notes a run that leaves before the next tick, whose copies would pass for those of a lost one.
-/// `record` precedes the move. Beside a copy that it does not name, the old note has to stay.
+/// `record` is from before the move. If there is a copy that it does not name, the old note stays,
+/// because the new one would allow that copy to be deleted.
 pub(super) fn follow_leaving_run(it: &JobFiles, record: &JobRecord) -> Result<()> {
     if !is_unnoted(it, record) {
         return Ok(());

@@ -110,7 +110,8 @@ fn try_seed(rig: &Rig, seed: u64, forced: Option<(u64, Blow)>) -> Report {
     }
 }
 
-/// In the first, a file that a lost run had not synced was lost after the job's end.
+/// In 5487, a lost run leaves a file unsynced, and the power fails after the job's end. In 6223,
+/// the only running daemon dies before it has stored the job's record.
 #[test]
 fn the_seeds_that_have_failed_keep_the_promises() {
     alone(|rig| {

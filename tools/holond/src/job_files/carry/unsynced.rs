@@ -20,7 +20,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-/// Syncs an original that a job has left. This fails only if a failure could not be noted.
+/// Syncs an original that a run has left, or in which one was lost. This fails only if a failure
+/// could not be noted.
 pub(super) fn sync(it: &JobFiles, record: &JobRecord, index: usize) -> Result<()> {
     let place = Place::of(&it.node, record, index);
     // An earlier daemon may have taken the error, and died before it has noted that.
