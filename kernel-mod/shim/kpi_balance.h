@@ -106,11 +106,17 @@ struct kpi_syscall_watch {
 	s32 result; /* after which one that has run is looked at */
 };
 
+struct kpi_syscall_repeat {
+	u32 argument, value; /* the first or second, and what the call is given there */
+};
+
 /* The PID whose directory in /proc this is. 0 if it is none, or is older than the optional task. */
 u32 kpi_fd_proc_directory(u32 fd, struct task_struct *task);
 void kpi_syscall_watch_missed(void); /* soon has the next two called */
 bool kapi_syscall_watch(const struct kpi_syscall *call, struct kpi_syscall_watch *out); /* atomic */
-bool kapi_syscall_missed(const struct kpi_syscall *call, s64 *result); /* false: the kernel's */
+/* False if the call is to be made again. */
+bool kapi_syscall_missed(const struct kpi_syscall *call, s64 *result,
+			 struct kpi_syscall_repeat *repeat);
 
 /* --- load (task/load.c); the fields are described in uapi/src/load.rs --- */
 

@@ -44,8 +44,9 @@ struct task_struct *kpi_task_parent(struct task_struct *task); /* a reference, o
 void kpi_bypass_subreapers(void); /* own: when its parent ends, no subreaper gets it */
 u64 kpi_task_own_pages(struct task_struct *task);
 bool kpi_task_is_orphan(struct task_struct *task); /* a child of an init */
-/* Whether another process of its job has a pidfd for a task of its tree, other than itself. */
+/* These two are described in kapi/src/task/relatives.rs. The first may sleep. */
 bool kpi_task_has_outside_pidfd(struct task_struct *root);
+bool kpi_task_has_outside_followers(struct task_struct *root);
 struct task_struct *kpi_thread_find(struct pid_namespace *ns, s32 tid); /* a reference, or NULL */
 s32 kpi_thread_id_here(struct task_struct *thread); /* in the caller's namespace */
 struct task_struct *kpi_thread_current(void); /* a reference */

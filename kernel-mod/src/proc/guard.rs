@@ -78,7 +78,7 @@ impl Hook for Guard {
         at_home::watch(&Syscall { number: call.number, args: call.args })
     }
 
-    fn missed(&self, current: &Current, call: &syscall_guard::Syscall) -> Option<Result<u64>> {
+    fn missed(&self, current: &Current, call: &syscall_guard::Syscall) -> syscall_guard::Missed {
         at_home::missed(current, &Syscall { number: call.number, args: call.args })
     }
 

@@ -10,7 +10,9 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/capability.h>
 #include <linux/futex.h>
+#include <linux/kcmp.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -299,7 +301,8 @@ static const struct call {
 	IS(fork, ""), IS(spawn, ""), IS(vfork, ""), IS(exec, ""), IS(exit, ""), IS(thread, ""),
 	IS(wait, ""), IS(suspend, ""), IS(end, ""), IS(kill, ""), IS(killpg, ""), IS(sigqueue, ""),
 	IS(signals, ""), IS(setsid, ""), IS(setpgid, ""), IS(ids, ""), IS(ids_of, ""),
-	IS(prctl, ""), IS(priority, ""), IS(semget, ""),
+	IS(prctl, ""), IS(priority, ""), IS(semget, ""), IS(capget, ""), IS(cpu_clock, ""),
+	IS(kcmp, ""), IS(getfd, "ff"), IS(wait_group, ""), IS(waitid_group, ""),
 };
 
 static long run(char **words, long *numbers, int ready)

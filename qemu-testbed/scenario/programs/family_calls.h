@@ -91,12 +91,33 @@ CALL(setsid, setsid() < 0 ? -1 : 0)
 CALL(setpgid, setpgid(arg[0], arg[1]))
 CALL(prctl, prctl(arg[0], arg[1], 0, 0, 0))
 CALL(priority, syscall(SYS_getpriority, PRIO_PROCESS, arg[0]) < 0 ? -1 : 0)
+CALL(kcmp, syscall(SYS_kcmp, arg[0], arg[1], KCMP_VM, 0, 0) < 0 ? -1 : 0)
+CALL(getfd, keep(2, syscall(SYS_pidfd_getfd, FD(0), FD(1), 0)))
+CALL(wait_group, waitpid(-getpgrp(), NULL, WNOHANG))
+CALL(waitid_group, waitid(P_PGID, getpgrp(), &(siginfo_t){}, WEXITED | WNOHANG))
 // This has no effect, but takes the caller home.
 CALL(semget, semget(1, -1, 0))
 CALL(ids, tell("parent=#%d group=#%d session=#%d", getppid(), getpgrp(), getsid(0)))
 CALL(ids_of, tell("group=#%d session=#%d", getpgid(arg[0]), getsid(arg[0])))
 CALL(signals, tell("queued=%d parent-deaths=%d pipe=%d hangup=%d", self.queued,
 		   self.parent_deaths, self.broken_pipes, self.hangups))
+
+static long do_capget(void)
+{
+	struct __user_cap_header_struct header = { _LINUX_CAPABILITY_VERSION_3, arg[0] };
+	struct __user_cap_data_struct data[_LINUX_CAPABILITY_U32S_3];
+
+	return syscall(SYS_capget, &header, data);
+}
+
+static long do_cpu_clock(void)
+{
+	struct timespec time;
+	clockid_t clock;
+
+	errno = clock_getcpuclockid(arg[0], &clock);
+	return errno ? -1 : clock_gettime(clock, &time);
+}
 
 static long do_close(void)
 {

@@ -54,9 +54,12 @@ reasons! {
             "The balancer moves them only together, and only home. Use clusterctl migrate.";
         BelowSubreaper: Move "has a subreaper in or above its tree."
             "The balancer leaves a subreaper and its descendants at home. Use clusterctl migrate.";
-        ChildWatched: Move "has a descendant or thread whose pidfd another process holds, and \
-            would take the move for its exit."
+        ChildWatched: Move "has a descendant or thread whose pidfd is in flight or belongs to \
+            another process, which would take the move for its exit."
             "The balancer moves it only with that process. Use clusterctl migrate.";
+        ChildLeads: Move "has a descendant that leads a process group or session with members \
+            outside the tree, and could not return while these exist."
+            "Move that descendant by its own ID, JOB.PID.";
         ChildNoNewPrivs: Both "lacks the no_new_privs flag that the root of the tree has."
             "Move it separately, or wait for it to exit.";
     }

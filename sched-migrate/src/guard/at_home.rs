@@ -6,7 +6,7 @@
 use super::{
     calls::Call,
     int,
-    relatives::{is_id, Membership, Target, IOPRIO_WHO_PROCESS, PRIO_PROCESS},
+    relatives::{cpu_clock_owner, is_id, Membership, Target, IOPRIO_WHO_PROCESS, PRIO_PROCESS},
     Syscall,
 };
 
@@ -26,6 +26,17 @@ pub enum Need {
     Id(Membership, u32),
     /// The process or thread with this ID.
     Task(u32),
+    /// For `kcmp`, two of them.
+    Tasks(u32, u32),
+    /// For `capget`, the task whose ID follows the version in the header at this address.
+    TaskInHeader(u64),
+    /// The process whose pidfd has this descriptor.
+    TaskOfPidFd(u32),
+    /// For `wait4`, the ID that this group has at home. An orphan that has returned is in a
+    /// substitute for its group.
+    Wait(u32),
+    /// The same for `waitid`.
+    WaitId(u32),
     /// For `setpgid`, the child and a member of its new group. Either ID may be 0.
     SetGroup {
         /// The process.
@@ -71,6 +82,9 @@ pub fn check(syscall: &Syscall) -> Option<Watch> {
     use Hold::{Always, ForProxy, ForStandIn, Never};
     const EPERM: i32 = 1;
     const ESRCH: i32 = 3;
+    const ECHILD: i32 = 10;
+    const EINVAL: i32 = 22;
+    const P_PGID: u32 = 2;
     const PTRACE_ATTACH: u64 = 16;
     const PTRACE_SEIZE: u64 = 0x4206;
     const PR_SET_CHILD_SUBREAPER: u32 = 36;
@@ -103,6 +117,12 @@ pub fn check(syscall: &Syscall) -> Option<Watch> {
             let need = Need::SetGroup { pid: first, group: second };
             Some(Watch { result: -EPERM, ..watch(need, ForStandIn) })
         }
+        Call::wait4 if is_id(!first) => {
+            Some(Watch { result: -ECHILD, ..watch(Need::Wait(first.wrapping_neg()), Never) })
+        }
+        Call::waitid if first == P_PGID && is_id(second) => {
+            Some(Watch { result: -ECHILD, ..watch(Need::WaitId(second), Never) })
+        }
         // The flag is set first, which keeps further descendants from leaving.
         Call::prctl if first == PR_SET_CHILD_SUBREAPER && args[1] != 0 => {
             Some(Watch { result: 0, ..watch(Need::Descendants, Never) })
@@ -117,6 +137,17 @@ pub fn check(syscall: &Syscall) -> Option<Watch> {
         | Call::sched_getscheduler
         | Call::sched_getattr
         | Call::sched_rr_get_interval => of_first(Need::Task(first), Never),
+        Call::capget => Some(watch(Need::TaskInHeader(args[0]), Never)),
+        // A stand-in has its process's CPU time.
+        Call::clock_gettime | Call::clock_getres | Call::clock_nanosleep | Call::timer_create => {
+            let owner = cpu_clock_owner(first).filter(|it| is_id(*it))?;
+            Some(Watch { result: -EINVAL, ..watch(Need::Task(owner), Never) })
+        }
+        Call::kcmp if first == second => of_first(Need::Task(first), ForStandIn),
+        Call::kcmp if is_id(second) => of_first(Need::Tasks(first, second), Always),
+        Call::pidfd_getfd | Call::process_madvise if i32::try_from(first).is_ok() => {
+            Some(watch(Need::TaskOfPidFd(first), Always))
+        }
         Call::setpriority if first == PRIO_PROCESS => of_second(ForStandIn),
         Call::ioprio_set if first == IOPRIO_WHO_PROCESS => of_second(ForStandIn),
         Call::ptrace if [PTRACE_ATTACH, PTRACE_SEIZE].contains(&args[0]) => of_second(ForStandIn),
@@ -158,6 +189,27 @@ mod tests {
         assert_eq!(watch("pidfd_open", &[7]), Some((Need::Task(7), Hold::ForProxy, 0)));
         assert_eq!(watch("ptrace", &[16, 7]), Some((Need::Task(7), Hold::ForStandIn, 1)));
         assert_eq!(watch("ptrace", &[7, 7]), None);
+    }
+
+    #[test]
+    fn a_task_is_also_found_in_a_clock_a_header_or_a_pidfd() {
+        let clock_of = |pid: u32| u64::from(!pid << 3 | 2);
+        assert_eq!(watch("clock_gettime", &[clock_of(7)]), Some((Need::Task(7), Hold::Never, 0)));
+        assert_eq!(watch("clock_gettime", &[clock_of(0)]), None);
+        assert_eq!(watch("clock_gettime", &[1]), None);
+        assert_eq!(watch("capget", &[64]), Some((Need::TaskInHeader(64), Hold::Never, 0)));
+        assert_eq!(watch("pidfd_getfd", &[0]), Some((Need::TaskOfPidFd(0), Hold::Always, 0)));
+        assert_eq!(watch("kcmp", &[7, 8]), Some((Need::Tasks(7, 8), Hold::Always, 0)));
+    }
+
+    #[test]
+    fn only_a_wait_for_a_named_group_is_watched() {
+        assert_eq!(watch("wait4", &[7u64.wrapping_neg()]), Some((Need::Wait(7), Hold::Never, 0)));
+        assert_eq!(watch("waitid", &[2, 7]), Some((Need::WaitId(7), Hold::Never, 0)));
+        for pid in [u64::MAX, 0, 7] {
+            assert_eq!(watch("wait4", &[pid]), None);
+        }
+        assert_eq!(watch("waitid", &[1, 7]), None);
     }
 
     #[test]

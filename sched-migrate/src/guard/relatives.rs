@@ -190,7 +190,7 @@ pub(super) const IOPRIO_WHO_PROCESS: u32 = 1;
 
 /// The process or thread whose CPU time a clock measures. A negative clock ID consists of the
 /// complement of a PID or a descriptor, and three bits for its kind.
-fn cpu_clock_owner(clock: u32) -> Option<u32> {
+pub(super) fn cpu_clock_owner(clock: u32) -> Option<u32> {
     const OF_DESCRIPTOR: u32 = 3;
     (i32::try_from(clock).is_err() && clock & 7 != OF_DESCRIPTOR).then_some(!clock >> 3)
 }

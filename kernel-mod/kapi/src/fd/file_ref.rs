@@ -148,6 +148,13 @@ impl FileRef {
         unsafe { raw::kpi_file_flags_set(self.as_raw(), CHANGEABLE, flags) }
     }
 
+    /// Adds `O_TMPFILE` and `O_NOFOLLOW` to what `F_GETFL` reports, and ignores other flags.
+    pub fn add_flags_of_open(&self, flags: u32) {
+        const OF_OPEN: u32 = 0o20_200_000 | 0o400_000;
+        // SAFETY: a live file.
+        unsafe { raw::kpi_file_flags_set(self.as_raw(), flags & OF_OPEN, flags) }
+    }
+
     /// The address of its inode, for comparison only.
     pub fn inode_identity(&self) -> usize {
         // SAFETY: a live file.

@@ -142,7 +142,14 @@ impl Task {
         unsafe { raw::kpi_task_is_orphan(self.as_raw()) }
     }
 
-    /// Whether another process of its job has a pidfd for a task of its tree, other than itself.
+    /// Whether a descendant's PID is the group or session of a process outside its tree.
+    pub fn has_outside_followers(&self) -> bool {
+        // SAFETY: a live task.
+        unsafe { raw::kpi_task_has_outside_followers(self.as_raw()) }
+    }
+
+    /// Whether a pidfd for a task of its tree, other than itself, is in flight or belongs to
+    /// another process of its job.
     pub fn has_outside_pidfd(&self) -> bool {
         // SAFETY: a live task.
         unsafe { raw::kpi_task_has_outside_pidfd(self.as_raw()) }

@@ -23,6 +23,17 @@ pub use crate::raw::kpi_ring_request as RingRequest;
 pub use crate::raw::kpi_syscall as Syscall;
 /// When [`Hook::missed`] is to see a call.
 pub use crate::raw::kpi_syscall_watch as Watch;
+
+/// What becomes of a watched call.
+pub enum Missed {
+    /// It has this result. Signals and the `ERESTART*` codes act as they do for
+    /// [`Current::defer`].
+    Return(Result<u64>),
+    /// It is made again unwatched.
+    Repeat,
+    /// Likewise, with this value as its first (0) or second (1) argument.
+    RepeatWith(u32, u32),
+}
 pub use crate::raw::{
     KPI_HOLD_ALWAYS as HOLD_ALWAYS, KPI_HOLD_FOR_OTHER as HOLD_FOR_OTHER,
     KPI_HOLD_FOR_PROXY as HOLD_FOR_PROXY, KPI_HOLD_FOR_STAND_IN as HOLD_FOR_STAND_IN,
@@ -76,10 +87,8 @@ pub trait Hook: Sync {
     fn sigreturn(&self, current: &Current, number: u32) -> bool;
     /// A call of a balanced job has entered the home's kernel, and may concern another process.
     fn watch(&self, call: &Syscall) -> Option<Watch>;
-    /// That call was held back, or has had the watched result. Returns its result, or `None` to
-    /// have it made again unwatched. Signals and the `ERESTART*` codes act as they do for
-    /// [`Current::defer`].
-    fn missed(&self, current: &Current, call: &Syscall) -> Option<Result<u64>>;
+    /// That call was held back, or has had the watched result.
+    fn missed(&self, current: &Current, call: &Syscall) -> Missed;
     /// The call in progress opens a file that it must open at home. Returns its error.
     fn open_at_home(&self) -> Errno;
     /// It exceeds what a proxy socket can do. Returns whether it is to be made again at home.
@@ -379,17 +388,27 @@ unsafe extern "C" fn kapi_syscall_watch(call: *const Syscall, out: *mut Watch) -
 }
 
 /// # Safety
-/// Both pointers are valid, and the caller is returning from that system call.
+/// The pointers are valid, and the caller is returning from that system call.
 #[no_mangle]
-unsafe extern "C" fn kapi_syscall_missed(call: *const Syscall, out: *mut i64) -> bool {
+unsafe extern "C" fn kapi_syscall_missed(
+    call: *const Syscall,
+    out: *mut i64,
+    repeat: *mut raw::kpi_syscall_repeat,
+) -> bool {
     // SAFETY: by the function's contract.
-    let (call, out) = unsafe { (&*call, &mut *out) };
+    let (call, out, repeat) = unsafe { (&*call, &mut *out, &mut *repeat) };
     let hook = HOOK.get().filter(|_| !poisoned());
-    let Some(result) = hook.and_then(|it| it.missed(&Current(PhantomData), call)) else {
-        return false;
-    };
-    *out = result.map_or_else(|errno| i64::from(errno.code()), |it| it as i64);
-    true
+    match hook.map_or(Missed::Repeat, |it| it.missed(&Current(PhantomData), call)) {
+        Missed::Return(result) => {
+            *out = result.map_or_else(|errno| i64::from(errno.code()), |it| it as i64);
+            return true;
+        }
+        Missed::Repeat => {}
+        Missed::RepeatWith(argument, value) => {
+            *repeat = raw::kpi_syscall_repeat { argument, value }
+        }
+    }
+    false
 }
 
 /// # Safety

@@ -9,6 +9,7 @@
 #include <linux/poll.h>
 #include <linux/sched/signal.h>
 #include <linux/seq_file.h>
+#include <linux/slab.h>
 #include <linux/uaccess.h>
 #include <uapi/linux/pidfd.h>
 /* Without this header, hrtimer.h defines the clock bases. */
@@ -211,9 +212,7 @@ static int is_that_file(const void *wanted, struct file *file, unsigned int fd)
 }
 
 /* It takes no reference to a file, which another inspection would count. */
-static bool any_file_outside(struct task_struct *root,
-			     int (*matches)(const void *, struct file *, unsigned int),
-			     const void *data)
+bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root)
 {
 	struct task_struct *process;
 	struct pid_namespace *ns;
@@ -227,29 +226,84 @@ static bool any_file_outside(struct task_struct *root,
 		if (!task_pid_nr_ns(process, ns) || kpi_task_in_tree(process, root))
 			continue;
 		task_lock(process);
-		found = iterate_fd(process->files, 0, matches, data);
+		found = iterate_fd(process->files, 0, is_that_file, file);
 		task_unlock(process);
 	}
 	return found;
 }
 
-bool kpi_file_is_open_outside(struct kpi_file *file, struct task_struct *root)
+/* The pidfds of a task share a dentry, to which each open file holds one reference. */
+static u32 count_pidfds_below(struct task_struct *root)
 {
-	return any_file_outside(root, is_that_file, file);
+	struct task_struct *process, *thread;
+	struct dentry *dentry;
+	struct pid *pid;
+	u32 count = 0;
+
+	guard(rcu)();
+	for_each_process_thread(process, thread) {
+		pid = READ_ONCE(thread->thread_pid);
+		dentry = pid ? READ_ONCE(pid->stashed) : NULL;
+		if (dentry && thread != root && kpi_task_in_tree(thread, root))
+			count += max((int)READ_ONCE(dentry->d_lockref.count), 0);
+	}
+	return count;
 }
 
-static int is_pidfd_below(const void *data, struct file *file, unsigned int fd)
+struct pidfd_search {
+	struct task_struct *root;
+	bool is_outside; /* the process whose descriptors are looked at */
+	u32 count, count_max;
+	const struct file **seen; /* only compared */
+};
+
+static int is_outside_pidfd(const void *data, struct file *file, unsigned int fd)
 {
-	struct task_struct *root = (struct task_struct *)data, *task;
+	struct pidfd_search *search = (struct pidfd_search *)data;
 	const struct inode *inode = file_inode(file);
+	struct task_struct *task;
 
 	if (inode->i_sb->s_magic != PID_FS_MAGIC)
 		return 0;
 	task = pid_task(inode->i_private, PIDTYPE_PID);
-	return task && task != root && kpi_task_in_tree(task, root);
+	if (!task || task == search->root || !kpi_task_in_tree(task, search->root))
+		return 0;
+	if (search->is_outside || search->count == search->count_max)
+		return search->is_outside;
+	for (u32 i = 0; i < search->count; i++)
+		if (search->seen[i] == file)
+			return 0;
+	search->seen[search->count++] = file;
+	return 0;
 }
 
+/*
+ * An open file that no descriptor refers to is in flight, and anyone may receive it. Services
+ * outside the job, such as D-Bus, hold pidfds of their clients, and do not count.
+ */
 bool kpi_task_has_outside_pidfd(struct task_struct *root)
 {
-	return any_file_outside(root, is_pidfd_below, root);
+	struct pidfd_search search = { .root = root, .count_max = count_pidfds_below(root) };
+	struct task_struct *process;
+	struct pid_namespace *ns;
+	bool found = false;
+
+	if (!search.count_max)
+		return false;
+	search.seen = kvcalloc(search.count_max, sizeof(*search.seen), GFP_KERNEL);
+	if (!search.seen)
+		return true;
+	rcu_read_lock();
+	ns = task_active_pid_ns(root);
+	for_each_process(process) {
+		if (found || !ns)
+			break;
+		search.is_outside = task_pid_nr_ns(process, ns) && !kpi_task_in_tree(process, root);
+		task_lock(process);
+		found = iterate_fd(process->files, 0, is_outside_pidfd, &search);
+		task_unlock(process);
+	}
+	rcu_read_unlock();
+	kvfree(search.seen);
+	return found || search.count < search.count_max;
 }

@@ -120,6 +120,30 @@ bool kpi_task_in_tree(struct task_struct *task, struct task_struct *root)
 	return false;
 }
 
+static bool is_descendant_id(struct pid *id, struct task_struct *root)
+{
+	struct task_struct *owner = pid_task(id, PIDTYPE_PID);
+
+	return owner && !same_thread_group(owner, root) && kpi_task_in_tree(owner, root);
+}
+
+bool kpi_task_has_outside_followers(struct task_struct *root)
+{
+	struct task_struct *process;
+	struct pid_namespace *ns;
+
+	guard(rcu)();
+	ns = task_active_pid_ns(root);
+	for_each_process(process) {
+		if (!ns || !task_pid_nr_ns(process, ns) || kpi_task_in_tree(process, root))
+			continue;
+		if (is_descendant_id(task_pgrp(process), root) ||
+		    is_descendant_id(task_session(process), root))
+			return true;
+	}
+	return false;
+}
+
 bool kpi_task_is_orphan(struct task_struct *task)
 {
 	guard(rcu)();

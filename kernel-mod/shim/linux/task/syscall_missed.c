@@ -57,44 +57,70 @@ static struct kprobe missed_probes[] = {
 	{ .symbol_name = "__x64_sys_process_vm_writev" },
 	{ .symbol_name = "__x64_sys_migrate_pages" },
 	{ .symbol_name = "__x64_sys_move_pages" },
+	{ .symbol_name = "__x64_sys_wait4" },
+	{ .symbol_name = "__x64_sys_waitid" },
+	{ .symbol_name = "__x64_sys_capget" },
+	{ .symbol_name = "__x64_sys_kcmp" },
+	{ .symbol_name = "__x64_sys_pidfd_getfd" },
+	{ .symbol_name = "__x64_sys_process_madvise" },
+	/*
+	 * These spare the other clocks. Their calls have read the arguments, so they cannot be held.
+	 * No call may pass two probes; clock_nanosleep() passes the last.
+	 */
+	{ .symbol_name = "posix_cpu_clock_get" },
+	{ .symbol_name = "posix_cpu_clock_getres" },
+	{ .symbol_name = "posix_cpu_timer_create" },
 };
-/* How many are registered. Only the work item changes it. */
+/* Those that this kernel has. Only the work item changes them. */
+static struct kprobe *missed_registered[ARRAY_SIZE(missed_probes)];
 static unsigned int missed_count;
-/*
- * Hashes of the calls that are about to be made again unwatched. One that loses its slot is merely
- * looked at again.
- */
-static unsigned long missed_passes[1 << MISSED_PASS_BITS];
+
+/* A call that is about to be made again unwatched, with a value for one of its arguments. */
+union missed_pass {
+	struct {
+		u32 hash : 31, argument : 1;
+		u32 value;
+	};
+	u64 word;
+};
+
+/* A call that loses its slot is merely looked at again. */
+static u64 missed_passes[1 << MISSED_PASS_BITS];
 
 struct missed_call {
 	struct callback_head work;
 	unsigned long *held, argument; /* the register that was replaced, and its value */
 	long result;
+	bool has_passed; /* so that only the register has to be restored */
 };
 
-static unsigned long *missed_pass(void)
+static u64 *missed_slot(void)
 {
 	return &missed_passes[hash_ptr(current, MISSED_PASS_BITS)];
 }
 
 /* A signal handler may make the same call with other arguments first. */
-static unsigned long missed_hash(const struct kpi_syscall *call)
+static u32 missed_hash(const struct kpi_syscall *call)
 {
-	return jhash2((const u32 *)call->args, 4, call->number) | (unsigned long)current->pid << 32;
+	return jhash2((const u32 *)call->args, 4, call->number << 22 | current->pid) >> 1 | 1;
 }
 
 static long missed_result(struct callback_head *work, struct pt_regs *regs)
 {
+	struct kpi_syscall_repeat repeat = {};
 	struct kpi_syscall call;
+	union missed_pass pass;
 	s64 result;
 
 	/* Work that is already queued could not interrupt a wait. */
 	if (work->next || task_work_pending(current))
 		return -ERESTARTNOINTR;
 	holon_syscall_read(regs, &call);
-	if (kapi_syscall_missed(&call, &result))
+	repeat.value = call.args[0];
+	if (kapi_syscall_missed(&call, &result, &repeat))
 		return result;
-	WRITE_ONCE(*missed_pass(), missed_hash(&call));
+	pass = (union missed_pass){ { missed_hash(&call), repeat.argument, repeat.value } };
+	WRITE_ONCE(*missed_slot(), pass.word);
 	return -ERESTARTNOINTR;
 }
 
@@ -106,7 +132,7 @@ static void missed_run(struct callback_head *work)
 
 	if (call->held)
 		*call->held = call->argument;
-	if (regs->orig_ax != -1 && (call->held || regs->ax == call->result) &&
+	if (regs->orig_ax != -1 && !call->has_passed && (call->held || regs->ax == call->result) &&
 	    !(current->flags & PF_EXITING)) {
 		clear_notify_signal();
 		regs->ax = missed_result(work, regs);
@@ -131,6 +157,30 @@ static bool missed_holds(u32 hold, pid_t id)
 	       (hold == KPI_HOLD_FOR_STAND_IN && holon_exit_is_watched(task));
 }
 
+/* Has missed_run() follow the current call. */
+static struct missed_call *missed_follow(void)
+{
+	struct missed_call *call;
+
+	if (!try_module_get(THIS_MODULE))
+		return NULL;
+	call = kzalloc(sizeof(*call), GFP_ATOMIC | __GFP_NOWARN);
+	if (call)
+		init_task_work(&call->work, missed_run);
+	if (call && !holon_task_work_add(current, &call->work, TWA_RESUME))
+		return call;
+	kfree(call);
+	module_put(THIS_MODULE);
+	return NULL;
+}
+
+static void missed_replace(struct missed_call *call, unsigned long *id, u32 value)
+{
+	call->held = id;
+	call->argument = *id;
+	*id = value;
+}
+
 /* The probed function has yet to read its arguments from the saved registers. */
 static int missed_on_call(struct kprobe *probe, struct pt_regs *unused)
 {
@@ -138,32 +188,32 @@ static int missed_on_call(struct kprobe *probe, struct pt_regs *unused)
 	struct kpi_syscall_watch watch;
 	struct kpi_syscall entered;
 	struct missed_call *call;
-	unsigned long *id, pass;
+	union missed_pass pass;
+	unsigned long *id;
 
 	if (!holon_job_balanced(current))
 		return 0;
 	holon_syscall_read(regs, &entered);
-	pass = missed_hash(&entered);
-	if (READ_ONCE(*missed_pass()) == pass && cmpxchg(missed_pass(), pass, 0) == pass)
-		return 0;
-	if (!kapi_syscall_watch(&entered, &watch) || holon_syscall_is_away() ||
-	    holon_caller_is_helper() || !try_module_get(THIS_MODULE))
-		return 0;
-	call = kzalloc(sizeof(*call), GFP_ATOMIC | __GFP_NOWARN);
-	if (call)
-		init_task_work(&call->work, missed_run);
-	if (!call || holon_task_work_add(current, &call->work, TWA_RESUME)) {
-		kfree(call);
-		module_put(THIS_MODULE);
+	pass.word = READ_ONCE(*missed_slot());
+	if (pass.hash == missed_hash(&entered) && cmpxchg(missed_slot(), pass.word, 0) == pass.word) {
+		id = pass.argument ? &regs->si : &regs->di;
+		call = (u32)*id == pass.value ? NULL : missed_follow();
+		if (call) {
+			call->has_passed = true;
+			missed_replace(call, id, pass.value);
+		}
 		return 0;
 	}
+	if (!kapi_syscall_watch(&entered, &watch) || holon_syscall_is_away() ||
+	    holon_caller_is_helper())
+		return 0;
+	call = missed_follow();
+	if (!call)
+		return 0;
 	call->result = watch.result;
 	id = watch.argument ? &regs->si : &regs->di;
-	if (missed_holds(watch.hold, *id)) {
-		call->held = id;
-		call->argument = *id;
-		*id = MISSED_NOBODY;
-	}
+	if (missed_holds(watch.hold, *id))
+		missed_replace(call, id, MISSED_NOBODY);
 	return 0;
 }
 
@@ -188,10 +238,10 @@ u32 kpi_fd_proc_directory(u32 number, struct task_struct *task)
 /* Patching kernel text is slow, so no move waits for it. */
 static void missed_register(struct work_struct *work)
 {
-	for (; missed_count < ARRAY_SIZE(missed_probes); missed_count++) {
-		missed_probes[missed_count].pre_handler = missed_on_call;
-		if (register_kprobe(&missed_probes[missed_count]))
-			break;
+	for (unsigned int i = 0; i < ARRAY_SIZE(missed_probes); i++) {
+		missed_probes[i].pre_handler = missed_on_call;
+		if (!register_kprobe(&missed_probes[i]))
+			missed_registered[missed_count++] = &missed_probes[i];
 	}
 }
 
@@ -207,10 +257,6 @@ void kpi_syscall_watch_missed(void)
 
 void holon_missed_fini(void)
 {
-	struct kprobe *probes[ARRAY_SIZE(missed_probes)];
-
 	disable_work_sync(&missed_work);
-	for (unsigned int i = 0; i < missed_count; i++)
-		probes[i] = &missed_probes[i];
-	unregister_kprobes(probes, missed_count);
+	unregister_kprobes(missed_registered, missed_count);
 }

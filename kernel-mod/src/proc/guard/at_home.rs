@@ -5,8 +5,9 @@ use alloc::vec::Vec;
 use holon_uapi::proc::PROXY_SAVED_GID;
 use kapi::{
     alloc::collected,
+    fd::file_ref::FileRef,
     task::{
-        syscall_guard::{self, Current},
+        syscall_guard::{self, Current, Missed},
         Task,
     },
     Errno, Result,
@@ -18,7 +19,7 @@ use netproto::{
 use sched_migrate::guard::{
     at_home::{self, Hold, Need},
     relatives::{signal_by_pid, Target},
-    Cause, Syscall,
+    Caller, Cause, Syscall,
 };
 
 use super::{
@@ -64,12 +65,31 @@ pub(super) fn watch(call: &Syscall) -> Option<syscall_guard::Watch> {
     Some(syscall_guard::Watch { hold, argument: argument as u32, result })
 }
 
+#[inline(never)]
+pub(super) fn missed(current: &Current, call: &Syscall) -> Missed {
+    let program = calling_program().filter(|(it, _)| fs::is_exported(it.job));
+    let (Some((caller, home)), Some(watch)) = (program, at_home::check(call)) else {
+        return Missed::Repeat;
+    };
+    let here = |group| groups::id_here(caller.job, group).unwrap_or(group);
+    let (need, repeat) = match watch.need {
+        Need::Wait(group) => return Missed::RepeatWith(0, here(group).wrapping_neg()),
+        Need::WaitId(group) => return Missed::RepeatWith(1, here(group)),
+        Need::SetGroup { pid, group } if group != 0 => {
+            let group = here(group);
+            (Need::SetGroup { pid, group }, Missed::RepeatWith(1, group))
+        }
+        other => (other, Missed::Repeat),
+    };
+    let recaller = Recaller { caller, home, number: call.number };
+    meet(need, &recaller, current, call).map_or(repeat, Missed::Return)
+}
+
 /// The result of a call, or `None` if this kernel is to give it.
 #[inline(never)]
-pub(super) fn missed(current: &Current, call: &Syscall) -> Option<Result<u64>> {
-    let (caller, home) = calling_program().filter(|(it, _)| fs::is_exported(it.job))?;
-    let recaller = Recaller { caller, home, number: call.number };
-    let result = match at_home::check(call)?.need {
+fn meet(need: Need, recaller: &Recaller, current: &Current, call: &Syscall) -> Option<Result<u64>> {
+    let caller = recaller.caller;
+    let result = match need {
         // Another node could not apply a security module's rules.
         Need::Signal { .. } | Need::Id(..) | Need::Directory(_) if !current.rights().is_plain => {
             return None
@@ -91,7 +111,16 @@ pub(super) fn missed(current: &Current, call: &Syscall) -> Option<Result<u64>> {
             }
             id
         }
-        Need::Task(id) => return recaller.wait(id, recaller.ask(Scope::THREAD, id)),
+        Need::Task(id) => return recaller.task(id),
+        Need::Tasks(first, second) => {
+            return recaller.task(first).or_else(|| recaller.task(second))
+        }
+        Need::TaskInHeader(at) => return recaller.task((Guest(current).word(at)? >> 32) as u32),
+        Need::TaskOfPidFd(fd) => {
+            let file = FileRef::of_fd(fd as i32).ok()?;
+            return recaller.task(file.pidfd_process(&Task::current().ok()?));
+        }
+        Need::Wait(_) | Need::WaitId(_) => return None,
         Need::SetGroup { pid, group } => return recaller.wait(pid, recaller.set_group(pid, group)),
         Need::Directory(fd) => return recaller.signal_through(current, call, fd),
         Need::Descendants => return recaller.wait(0, recaller.descendants()),
@@ -123,6 +152,10 @@ impl Recaller {
             Some(slot) if rpc::lowest_version(Some(slot)) < release::RECALLS => Err(Errno::ESRCH),
             Some(slot) => rpc::recall(slot, id, &recall),
         })
+    }
+
+    fn task(&self, id: u32) -> Option<Result<u64>> {
+        (id != 0).then(|| self.wait(id, self.ask(Scope::THREAD, id)))?
     }
 
     /// Has the call made again after a pause, unless `asked` leaves nothing to wait for.
@@ -177,7 +210,7 @@ impl Recaller {
         let Need::Signal { target, number, info } = at_home::check(&by_pid)?.need else {
             return None;
         };
-        self.wait(pid, self.ask(Scope::THREAD, pid)).or_else(|| {
+        self.task(pid).or_else(|| {
             current.proc_directory(fd, Some(&search::find(self.other(pid)).ok()?))?;
             let signal = Signal::of_call(current, self.caller, target, number, info);
             Some(signal.and_then(|it| it.send()).map(|()| 0).map_err(restart_if_transient))

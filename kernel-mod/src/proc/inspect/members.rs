@@ -95,8 +95,12 @@ pub(crate) fn snapshot(
     if is_automatic && is_at_home && (has_subreaper() || has_subreaper_above(task)) {
         members.structural_blocker.get_or_insert((Fact::BelowSubreaper, 0));
     }
-    if is_automatic && is_at_home && task.has_outside_pidfd() {
+    if is_automatic && task.has_outside_pidfd() {
         members.structural_blocker.get_or_insert((Fact::ChildWatched, 0));
+    }
+    // A group or session keeps its leader's PID in use, and only the root leaves a surrogate.
+    if is_automatic && is_at_home && task.has_outside_followers() {
+        members.structural_blocker.get_or_insert((Fact::ChildLeads, 0));
     }
     if copies_state {
         (members.copies_state, members.sockets) = (true, socket_rules(root, cause)?);

@@ -359,12 +359,13 @@ fn open(incoming: &Incoming, kind: &FileKind) -> Result<FileRef> {
     }
 }
 
-/// Sets the flags that `fcntl` can change, and the position.
+/// Sets the flags that the reopening has not, and the position.
 fn adjust(file: &FileRef, kind: &FileKind) -> Result {
     let Some((flags, position)) = kind.settings().filter(|(flags, _)| flags & O_PATH == 0) else {
         return Ok(());
     };
     file.set_flags(flags);
+    path::restore_flags_of_open(file, flags);
     position.filter(|it| *it != file.info().pos).map_or(Ok(()), |it| path::seek(file, it))
 }
 

@@ -16,7 +16,10 @@ use kapi::{
 use netproto::{FileId, JobId};
 use sched_migrate::table::Table;
 
-use super::{path, O_PATH};
+use super::{
+    path::{self, FLAGS_OF_OPEN, O_DIRECTORY},
+    O_PATH,
+};
 use crate::{
     job, net,
     proc::types::{
@@ -26,7 +29,6 @@ use crate::{
     remote_fd::{export_file, import_file, ExportedFile},
 };
 
-const O_DIRECTORY: u32 = 0o200_000;
 /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_DIRECT`, `O_LARGEFILE`, `O_NOATIME` and
 /// `O_SYNC`.
 const FLAGS_KEPT: u32 = 3 | 0o2000 | 0o4000 | 0o10_000 | 0o40_000 | 0o100_000 | 0o5_000_000;
@@ -79,7 +81,7 @@ pub(crate) fn export(file: &FileRef) -> Result<(HomeFile, Option<ExportedFile>)>
             export_file(file).map(|handed| (handed.file, Some(handed)))?
         }
     };
-    Ok((HomeFile { id, flags: file.info().flags & FLAGS_KEPT }, kept))
+    Ok((HomeFile { id, flags: file.info().flags & (FLAGS_KEPT | FLAGS_OF_OPEN) }, kept))
 }
 
 /// Like [`export`], for a file that a tree maps.

@@ -29,8 +29,13 @@ pub(super) const O_ACCMODE: u32 = 3;
 /// The flags that apply to reopening: `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK`, `O_DSYNC`, `O_DIRECT`,
 /// `O_DIRECTORY`, `O_NOFOLLOW`, `O_NOATIME`, `O_SYNC` and `O_PATH`.
 pub(super) const FLAGS_KEPT: u32 = O_ACCMODE | 0o16_000 | 0o640_000 | 0o5_000_000 | O_PATH;
-/// `O_TMPFILE`, which includes the bit of `O_DIRECTORY`.
-const O_TMPFILE: u32 = 0o20_200_000;
+pub(super) const O_DIRECTORY: u32 = 0o200_000;
+const O_NOFOLLOW: u32 = 0o400_000;
+/// `O_TMPFILE` consists of this bit and `O_DIRECTORY`. An image has only this one, which no release
+/// passes to `open`.
+const TMPFILE_BIT: u32 = 0o20_000_000;
+/// The flags that have no effect after the open, but that `F_GETFL` reports.
+pub(super) const FLAGS_OF_OPEN: u32 = TMPFILE_BIT | O_NOFOLLOW;
 const S_IFCHR: u32 = 0o20_000;
 pub(crate) const TMPFS_MAGIC: u64 = 0x0102_1994;
 const NFS_MAGIC: u64 = 0x6969;
@@ -121,8 +126,16 @@ pub(crate) fn may(info: &FileInfo) -> u32 {
 }
 
 pub(super) fn flags_of(info: &FileInfo) -> u32 {
-    let dropped = if info.flags & O_TMPFILE == O_TMPFILE { O_TMPFILE } else { 0 };
-    info.flags & !dropped & FLAGS_KEPT
+    let dropped = if info.flags & TMPFILE_BIT != 0 { O_DIRECTORY } else { 0 };
+    info.flags & !dropped & (FLAGS_KEPT | FLAGS_OF_OPEN)
+}
+
+/// Has a restored regular file report how the program has opened it.
+pub(crate) fn restore_flags_of_open(file: &FileRef, flags: u32) {
+    if flags & FLAGS_OF_OPEN != 0 && file.info().kind == file_ref::KIND_REGULAR {
+        let directory = if flags & TMPFILE_BIT != 0 { O_DIRECTORY } else { 0 };
+        file.add_flags_of_open(flags & FLAGS_OF_OPEN | directory);
+    }
 }
 
 /// Describes the file by its path, without checking that the path still leads to it.
