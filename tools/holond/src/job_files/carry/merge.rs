@@ -2,6 +2,7 @@
 
 use super::baseline::{Access, Baseline, Doubt, Known};
 use crate::job_files::copy::listing::{misplaced, Form, Item, Listing};
+use crate::job_files::digest::path_of;
 use holon_filetree::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -78,6 +79,7 @@ impl Sides<'_> {
             };
             merged.changed.insert(path.clone());
         }
+        self.detach_leftover_links(&mut merged);
         if let Some(path) = misplaced(&merged.listing) {
             return Err((path.into(), HAS_CHANGED));
         }
@@ -92,6 +94,22 @@ impl Sides<'_> {
         let parents: Vec<_> = parents.map(PathBuf::from).collect();
         merged.changed.extend(parents);
         Ok(merged)
+    }
+
+    /// A hard link that a lost run may have made keeps its file if the first name gets another.
+    fn detach_leftover_links(&self, merged: &mut Merged) {
+        // For each file that has lost its first name, the one that takes its place.
+        let mut successors = BTreeMap::<&Path, &Path>::new();
+        for path in self.baseline.doubts.keys().filter(|it| !merged.changed.contains(*it)) {
+            let Some(link) = self.original.get(path) else { continue };
+            let Some(first) = link.same_as.as_ref().map(path_of) else { continue };
+            let is_same = |it: &Item| it.same_as.is_none() && it.form == link.form;
+            if !merged.listing.get(first).is_some_and(is_same) {
+                let successor = *successors.entry(first).or_insert(path);
+                let same_as = (successor != path).then(|| successor.as_os_str().into());
+                merged.listing.insert(path.clone(), Item { same_as, ..link.clone() });
+            }
+        }
     }
 
     fn judge(
@@ -172,6 +190,11 @@ impl Sides<'_> {
         let is_gone = |it: &Path| {
             (entries.contains_key(it) || self.copy.contains_key(it)) && !is_directory(self.copy, it)
         };
+        // A hard link that the job has made needs the job's version of the file.
+        let linked = self.copy.iter().filter_map(|(path, it)| {
+            it.same_as.as_ref().filter(|_| self.has_written(path)).map(path_of)
+        });
+        let linked: BTreeSet<&Path> = linked.collect();
         for (path, doubt) in doubts.iter().rev() {
             let is_needed = || {
                 let following = self.copy.range(path.clone()..).map(|it| it.0);
@@ -183,6 +206,7 @@ impl Sides<'_> {
                 && (doubt.is_stale
                     || doubt.is_recorded && self.is_rollback
                     || self.has_written(path)
+                    || linked.contains(path.as_path())
                     || self.is_of_written_database(path)
                     || path.ancestors().skip(1).any(|it| is_gone(it) && self.has_written(it))
                     || !is_directory(self.original, path) && is_needed());

@@ -111,11 +111,13 @@ fn try_seed(rig: &Rig, seed: u64, forced: Option<(u64, Blow)>) -> Report {
 }
 
 /// In 5487, a lost run leaves a file unsynced, and the power fails after the job's end. In 6223,
-/// the only running daemon dies before it has stored the job's record.
+/// the only running daemon dies before it has stored the job's record. In 2997, the restored run
+/// links a file that the lost one has removed, and in 6338 and 6720 it replaces or removes one that
+/// the lost run has linked. In 9375, the user removes a file that a failed sync has damaged.
 #[test]
 fn the_seeds_that_have_failed_keep_the_promises() {
     alone(|rig| {
-        for report in [5487, 6223].map(|seed| try_seed(rig, seed, None)) {
+        for report in [5487, 6223, 2997, 6338, 6720, 9375].map(|seed| try_seed(rig, seed, None)) {
             assert!(report.broken.is_none(), "{report}");
         }
     });

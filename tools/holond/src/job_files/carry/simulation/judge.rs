@@ -40,8 +40,8 @@ pub(super) struct Judge {
     has_used_original: bool,
     /// Whether a lost run may have left changes there.
     has_leftovers: bool,
-    /// The job's tokens that were in its directory at its exit.
-    results: BTreeSet<Token>,
+    /// The job's tokens that were in its directory at its exit, with the names of their files.
+    results: BTreeSet<(Token, PathBuf)>,
     /// How many entries have been recovered.
     count: u32,
 }
@@ -78,8 +78,11 @@ impl Judge {
     }
 
     pub(super) fn note_exit(&mut self, view: &Path) {
-        self.results = tokens_in(view);
-        self.results.retain(|it| it.0 == Who::Job);
+        self.results.clear();
+        for (name, content) in programs::files(view) {
+            let own = programs::tokens(&content).filter(|it| it.0 == Who::Job);
+            self.results.extend(own.map(|it| (it, name.clone())));
+        }
     }
 
     /// Checks work that has had this fault. `before` is the original at its start.
@@ -188,7 +191,12 @@ impl Judge {
         let present = tokens_in(world.original.parent().expect("the user's"));
         let missing = BTreeSet::from_iter(world.programs.owed.difference(&present).copied());
         if job.state() == JobState::Ended && !self.has_leftovers {
-            require(Promise::Delivered, missing.intersection(&self.results).copied())?;
+            // The user may have changed a file that a failed sync has left incomplete. That change
+            // stays, and the job's version goes to the store.
+            let is_users =
+                |name| world.has("failed sync") && world.programs.used_by_user.contains(name);
+            let due = self.results.iter().filter(|it| missing.contains(&it.0) && !is_users(&it.1));
+            require(Promise::Delivered, due.map(|it| it.0))?;
         }
         if missing.iter().any(|it| it.0 == Who::Job) {
             world.log("the stores have");

@@ -169,6 +169,8 @@ pub(super) struct Programs {
     held: BTreeMap<Who, Held>,
     /// The name that a program has last used.
     recent: PathBuf,
+    /// The names that the user has used since the job's start.
+    pub(super) used_by_user: BTreeSet<PathBuf>,
 }
 
 /// An action by `who` in the tree at `top`.
@@ -183,8 +185,8 @@ struct Act<'a> {
 
 impl Programs {
     pub(super) fn new(account: Account, rng: Rng, are_apart: bool) -> Self {
-        let (cache, owed, destroyed, held, recent) = Default::default();
-        Self { account, rng, are_apart, cache, owed, destroyed, last: 0, held, recent }
+        let (cache, owed, destroyed, last, held, recent, used_by_user) = Default::default();
+        Self { account, rng, are_apart, cache, owed, destroyed, last, held, recent, used_by_user }
     }
 
     /// An action may fail, as when the daemon has a lease on its file.
@@ -249,6 +251,7 @@ impl Act<'_> {
 
     fn mention(&mut self, name: PathBuf) -> PathBuf {
         self.deed.text += &format!(" {}", name.display());
+        self.it.used_by_user.extend((self.who == Who::User).then(|| name.clone()));
         self.it.recent = name;
         self.top.join(&self.it.recent)
     }
