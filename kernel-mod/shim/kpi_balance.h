@@ -102,7 +102,8 @@ s64 kapi_syscall_deferred(void *data, bool runs);
 
 struct kpi_syscall_watch {
 	u32 hold; /* when the call must not run */
-	u32 argument; /* the first or second, which names the process */
+	u32 id; /* of the task that decides this */
+	u32 argument; /* the first or second, which names the task */
 	s32 result; /* after which one that has run is looked at */
 };
 

@@ -44,6 +44,7 @@
 #include <sys/un.h>
 #include <sys/wait.h>
 #include <termios.h>
+#include <time.h>
 #include <unistd.h>
 
 #define COUNT(array) (sizeof(array) / sizeof(*(array)))
@@ -302,7 +303,7 @@ static const struct call {
 	IS(wait, ""), IS(suspend, ""), IS(end, ""), IS(kill, ""), IS(killpg, ""), IS(sigqueue, ""),
 	IS(signals, ""), IS(setsid, ""), IS(setpgid, ""), IS(ids, ""), IS(ids_of, ""),
 	IS(prctl, ""), IS(priority, ""), IS(semget, ""), IS(capget, ""), IS(cpu_clock, ""),
-	IS(kcmp, ""), IS(getfd, "ff"), IS(wait_group, ""), IS(waitid_group, ""),
+	IS(spin, ""), IS(kcmp, ""), IS(getfd, "ff"), IS(wait_group, ""), IS(waitid_group, ""),
 };
 
 static long run(char **words, long *numbers, int ready)

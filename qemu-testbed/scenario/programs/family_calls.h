@@ -110,13 +110,24 @@ static long do_capget(void)
 	return syscall(SYS_capget, &header, data);
 }
 
+// Computes until the caller has used 200 ms of CPU time.
+static long do_spin(void)
+{
+	while (clock() < CLOCKS_PER_SEC / 5)
+		;
+	return 0;
+}
+
+// Whether a process has done that.
 static long do_cpu_clock(void)
 {
 	struct timespec time;
 	clockid_t clock;
 
 	errno = clock_getcpuclockid(arg[0], &clock);
-	return errno ? -1 : clock_gettime(clock, &time);
+	if (errno || clock_gettime(clock, &time))
+		return -1;
+	return time.tv_sec || time.tv_nsec >= 200000000;
 }
 
 static long do_close(void)

@@ -26,6 +26,8 @@ pub enum Need {
     Id(Membership, u32),
     /// The process or thread with this ID.
     Task(u32),
+    /// The same, unless a surrogate stands for it.
+    Descendant(u32),
     /// For `kcmp`, two of them.
     Tasks(u32, u32),
     /// For `capget`, the task whose ID follows the version in the header at this address.
@@ -71,30 +73,30 @@ pub struct Watch {
     pub need: Need,
     /// When the call is held back for it.
     pub hold: Hold,
-    /// The index of the argument with the ID, which is 0 or 1.
+    /// The task that `hold` concerns.
+    pub id: u32,
+    /// The index of the argument that names it, which is 0 or 1.
     pub argument: usize,
     /// The result after which a call that was not held back has the need. It can be made again.
     pub result: i32,
 }
 
+const EPERM: i32 = 1;
+const ESRCH: i32 = 3;
+const ECHILD: i32 = 10;
+const EINVAL: i32 = 22;
+
 /// `None` if the home's kernel always gives the right result.
 pub fn check(syscall: &Syscall) -> Option<Watch> {
-    use Hold::{Always, ForProxy, ForStandIn, Never};
-    const EPERM: i32 = 1;
-    const ESRCH: i32 = 3;
-    const ECHILD: i32 = 10;
-    const EINVAL: i32 = 22;
+    use Hold::{Always, ForStandIn, Never};
     const P_PGID: u32 = 2;
-    const PTRACE_ATTACH: u64 = 16;
-    const PTRACE_SEIZE: u64 = 0x4206;
     const PR_SET_CHILD_SUBREAPER: u32 = 36;
     let args = &syscall.args;
     let [first, second, third, ..] = args.map(int);
-    let watch = |need, hold| Watch { need, hold, argument: 0, result: -ESRCH };
-    let of_first = |need, hold| is_id(first).then(|| watch(need, hold));
-    let of_second =
-        |hold| is_id(second).then(|| Watch { argument: 1, ..watch(Need::Task(second), hold) });
-    let signal = |target, number, info| of_first(Need::Signal { target, number, info }, Never);
+    let watch = |need, hold| Watch { need, hold, id: first, argument: 0, result: -ESRCH };
+    let signal = |target, number, info| {
+        is_id(first).then(|| watch(Need::Signal { target, number, info }, Never))
+    };
     let thread = Target::Thread { id: second, process: first };
     match Call::from_number(syscall.number)? {
         Call::kill if is_id(first) => signal(Target::Process(first), second, None),
@@ -127,8 +129,24 @@ pub fn check(syscall: &Syscall) -> Option<Watch> {
         Call::prctl if first == PR_SET_CHILD_SUBREAPER && args[1] != 0 => {
             Some(Watch { result: 0, ..watch(Need::Descendants, Never) })
         }
+        call => of_task(call, args),
+    }
+}
+
+/// The calls that recall the task which they name.
+fn of_task(call: Call, args: &[u64; 6]) -> Option<Watch> {
+    use Hold::{Always, ForProxy, ForStandIn, Never};
+    const PTRACE_ATTACH: u64 = 16;
+    const PTRACE_SEIZE: u64 = 0x4206;
+    let [first, second, ..] = args.map(int);
+    let watch = |need, hold| Watch { need, hold, id: first, argument: 0, result: -ESRCH };
+    let of_first = |need, hold| is_id(first).then(|| watch(need, hold));
+    let of_second = |hold| {
+        is_id(second).then(|| Watch { id: second, argument: 1, ..watch(Need::Task(second), hold) })
+    };
+    match call {
         // A surrogate exits with its process, but a proxy does not.
-        Call::pidfd_open => of_first(Need::Task(first), ForProxy),
+        Call::pidfd_open => of_first(Need::Descendant(first), ForProxy),
         // Monitors such as `htop` ask these of each process that they list.
         Call::getpriority if first == PRIO_PROCESS => of_second(Never),
         Call::ioprio_get if first == IOPRIO_WHO_PROCESS => of_second(Never),
@@ -138,10 +156,9 @@ pub fn check(syscall: &Syscall) -> Option<Watch> {
         | Call::sched_getattr
         | Call::sched_rr_get_interval => of_first(Need::Task(first), Never),
         Call::capget => Some(watch(Need::TaskInHeader(args[0]), Never)),
-        // A stand-in has its process's CPU time.
         Call::clock_gettime | Call::clock_getres | Call::clock_nanosleep | Call::timer_create => {
             let owner = cpu_clock_owner(first).filter(|it| is_id(*it))?;
-            Some(Watch { result: -EINVAL, ..watch(Need::Task(owner), Never) })
+            Some(Watch { id: owner, result: -EINVAL, ..watch(Need::Task(owner), ForStandIn) })
         }
         Call::kcmp if first == second => of_first(Need::Task(first), ForStandIn),
         Call::kcmp if is_id(second) => of_first(Need::Tasks(first, second), Always),
@@ -186,7 +203,7 @@ mod tests {
     fn a_stand_in_serves_only_what_does_not_change_its_process() {
         assert_eq!(watch("getpriority", &[0, 7]), Some((Need::Task(7), Hold::Never, 1)));
         assert_eq!(watch("setpriority", &[0, 7]), Some((Need::Task(7), Hold::ForStandIn, 1)));
-        assert_eq!(watch("pidfd_open", &[7]), Some((Need::Task(7), Hold::ForProxy, 0)));
+        assert_eq!(watch("pidfd_open", &[7]), Some((Need::Descendant(7), Hold::ForProxy, 0)));
         assert_eq!(watch("ptrace", &[16, 7]), Some((Need::Task(7), Hold::ForStandIn, 1)));
         assert_eq!(watch("ptrace", &[7, 7]), None);
     }
@@ -194,7 +211,11 @@ mod tests {
     #[test]
     fn a_task_is_also_found_in_a_clock_a_header_or_a_pidfd() {
         let clock_of = |pid: u32| u64::from(!pid << 3 | 2);
-        assert_eq!(watch("clock_gettime", &[clock_of(7)]), Some((Need::Task(7), Hold::Never, 0)));
+        let found = check(&syscall("clock_gettime", &[clock_of(7)]));
+        assert_eq!(
+            found.map(|it| (it.need, it.hold, it.id)),
+            Some((Need::Task(7), Hold::ForStandIn, 7))
+        );
         assert_eq!(watch("clock_gettime", &[clock_of(0)]), None);
         assert_eq!(watch("clock_gettime", &[1]), None);
         assert_eq!(watch("capget", &[64]), Some((Need::TaskInHeader(64), Hold::Never, 0)));

@@ -135,7 +135,10 @@ bool kpi_task_has_outside_followers(struct task_struct *root)
 	guard(rcu)();
 	ns = task_active_pid_ns(root);
 	for_each_process(process) {
-		if (!ns || !task_pid_nr_ns(process, ns) || kpi_task_in_tree(process, root))
+		if (!ns || !task_pid_nr_ns(process, ns))
+			continue;
+		/* The root's surrogate stays in its group. */
+		if (kpi_task_in_tree(process, root) && !same_thread_group(process, root))
 			continue;
 		if (is_descendant_id(task_pgrp(process), root) ||
 		    is_descendant_id(task_session(process), root))

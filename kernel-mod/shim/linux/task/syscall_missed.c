@@ -20,7 +20,7 @@
 #include "syscall_guard.h"
 #include "task_work.h"
 
-/* No task has this ID, so a call that is given it fails without an effect. */
+/* No task or clock has this ID, so a call that is given it fails without an effect. */
 #define MISSED_NOBODY INT_MAX
 #define MISSED_PASS_BITS 10
 
@@ -63,13 +63,14 @@ static struct kprobe missed_probes[] = {
 	{ .symbol_name = "__x64_sys_kcmp" },
 	{ .symbol_name = "__x64_sys_pidfd_getfd" },
 	{ .symbol_name = "__x64_sys_process_madvise" },
+	{ .symbol_name = "__x64_sys_clock_getres" },
+	{ .symbol_name = "__x64_sys_clock_nanosleep" },
+	{ .symbol_name = "__x64_sys_timer_create" },
 	/*
-	 * These spare the other clocks. Their calls have read the arguments, so they cannot be held.
-	 * No call may pass two probes; clock_nanosleep() passes the last.
+	 * Probing this instead of clock_gettime() keeps the other clocks fast. The call has read
+	 * its arguments by then, so holding it only discards its result.
 	 */
 	{ .symbol_name = "posix_cpu_clock_get" },
-	{ .symbol_name = "posix_cpu_clock_getres" },
-	{ .symbol_name = "posix_cpu_timer_create" },
 };
 /* Those that this kernel has. Only the work item changes them. */
 static struct kprobe *missed_registered[ARRAY_SIZE(missed_probes)];
@@ -195,7 +196,7 @@ static int missed_on_call(struct kprobe *probe, struct pt_regs *unused)
 		return 0;
 	holon_syscall_read(regs, &entered);
 	pass.word = READ_ONCE(*missed_slot());
-	if (pass.hash == missed_hash(&entered) && cmpxchg(missed_slot(), pass.word, 0) == pass.word) {
+	if (pass.hash == missed_hash(&entered) && try_cmpxchg(missed_slot(), &pass.word, 0)) {
 		id = pass.argument ? &regs->si : &regs->di;
 		call = (u32)*id == pass.value ? NULL : missed_follow();
 		if (call) {
@@ -212,7 +213,7 @@ static int missed_on_call(struct kprobe *probe, struct pt_regs *unused)
 		return 0;
 	call->result = watch.result;
 	id = watch.argument ? &regs->si : &regs->di;
-	if (missed_holds(watch.hold, *id))
+	if (missed_holds(watch.hold, watch.id))
 		missed_replace(call, id, MISSED_NOBODY);
 	return 0;
 }

@@ -53,16 +53,18 @@ use crate::{
 const _: () = assert!(syscall_guard::PROXY_SAVED_GID == PROXY_SAVED_GID);
 
 pub(super) fn watch(call: &Syscall) -> Option<syscall_guard::Watch> {
-    let at_home::Watch { hold, argument, result, .. } = at_home::check(call)?;
+    let at_home::Watch { need, hold, id, argument, result } = at_home::check(call)?;
     let hold = match hold {
         Hold::Never => syscall_guard::HOLD_NEVER,
-        Hold::ForProxy => syscall_guard::HOLD_FOR_PROXY,
+        // Joining the group of a frozen tree would keep its leader's PID in use.
+        _ if matches!(need, Need::SetGroup { .. }) && Underway::any() => syscall_guard::HOLD_ALWAYS,
         // A move would lose what is done to any task that it has dumped, or is restoring.
-        Hold::ForStandIn if Underway::any() => syscall_guard::HOLD_FOR_OTHER,
+        Hold::ForProxy | Hold::ForStandIn if Underway::any() => syscall_guard::HOLD_FOR_OTHER,
+        Hold::ForProxy => syscall_guard::HOLD_FOR_PROXY,
         Hold::ForStandIn => syscall_guard::HOLD_FOR_STAND_IN,
         Hold::Always => syscall_guard::HOLD_ALWAYS,
     };
-    Some(syscall_guard::Watch { hold, argument: argument as u32, result })
+    Some(syscall_guard::Watch { hold, id, argument: argument as u32, result })
 }
 
 #[inline(never)]
@@ -112,8 +114,14 @@ fn meet(need: Need, recaller: &Recaller, current: &Current, call: &Syscall) -> O
             id
         }
         Need::Task(id) => return recaller.task(id),
+        Need::Descendant(id) if is_surrogate(&*job::lock().ok()?, recaller.other(id)) => {
+            return None
+        }
+        Need::Descendant(id) => return recaller.task(id),
         Need::Tasks(first, second) => {
-            return recaller.task(first).or_else(|| recaller.task(second))
+            let asked = [first, second].map(|id| recaller.ask(Scope::THREAD, id));
+            let pending = asked.into_iter().find(|it| it.is_err_and(|it| it != Errno::ESRCH));
+            return recaller.wait(first, pending.unwrap_or(Ok(())));
         }
         Need::TaskInHeader(at) => return recaller.task((Guest(current).word(at)? >> 32) as u32),
         Need::TaskOfPidFd(fd) => {

@@ -359,7 +359,7 @@ fn open(incoming: &Incoming, kind: &FileKind) -> Result<FileRef> {
     }
 }
 
-/// Sets the flags that the reopening has not, and the position.
+/// Sets the flags that the reopening has not set, and the position.
 fn adjust(file: &FileRef, kind: &FileKind) -> Result {
     let Some((flags, position)) = kind.settings().filter(|(flags, _)| flags & O_PATH == 0) else {
         return Ok(());

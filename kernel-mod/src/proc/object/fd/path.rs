@@ -130,7 +130,7 @@ pub(super) fn flags_of(info: &FileInfo) -> u32 {
     info.flags & !dropped & (FLAGS_KEPT | FLAGS_OF_OPEN)
 }
 
-/// Has a restored regular file report how the program has opened it.
+/// Makes `F_GETFL` report these flags for a restored regular file.
 pub(crate) fn restore_flags_of_open(file: &FileRef, flags: u32) {
     if flags & FLAGS_OF_OPEN != 0 && file.info().kind == file_ref::KIND_REGULAR {
         let directory = if flags & TMPFILE_BIT != 0 { O_DIRECTORY } else { 0 };
