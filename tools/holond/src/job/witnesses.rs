@@ -9,6 +9,7 @@ pub(super) mod table;
 use super::carried::{self, Place};
 use super::stdio::fd_store;
 use super::Jobs;
+use crate::cluster::record::carried::Carried;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::{rights, tasks};
 use anyhow::Result;
@@ -100,6 +101,19 @@ pub(crate) fn sync_all(jobs: &Jobs, record: &JobRecord) -> Result<()> {
     witnesses.iter().map(sync).fold(None, Option::or).map_or(Ok(()), Err)
 }
 
+/// Whether a run was lost in an original here, which is synced when the next run's baseline is
+/// taken. Only a descriptor of the lost run is certain to report its write errors then.
+fn awaits_sync(jobs: &Jobs, record: &JobRecord) -> bool {
+    let is_unsettled = |it: &Carried| {
+        let place = Place::at(&jobs.node, record, it.path());
+        it.node == Some(jobs.node.own())
+            && (place.ancestor().exists() || !place.baseline().exists())
+    };
+    !record.checkpoints.is_unused()
+        && (record.state() != JobState::Ended || record.has_copies())
+        && record.carried.iter().any(is_unsettled)
+}
+
 /// Follows the jobs to further disks, and drops the descriptors of those that are gone.
 pub(crate) fn tick(jobs: &Jobs) {
     let (this, own) = (&jobs.witnesses, jobs.node.own());
@@ -111,8 +125,13 @@ pub(crate) fn tick(jobs: &Jobs) {
     let all = LazyCell::new(mounts);
     for job in numbers {
         let is_here = |it: &JobRecord| it.home == own || it.moving_to == Some(own);
-        match jobs.cluster.job(job).filter(|it| is_here(it) && !it.state().is_over()) {
+        match jobs.cluster.job(job) {
             None => this.forget(job),
+            Some(record) if !is_here(&record) || record.state().is_over() => {
+                if !awaits_sync(jobs, &record) {
+                    this.forget(job);
+                }
+            }
             Some(record) if record.uses_home_disk() && !record.checkpoints.is_unused() => {
                 let held = this.held(job);
                 let mut others = all.iter().filter(|it| it.is_disk).collect::<Vec<_>>();

@@ -96,9 +96,10 @@ impl Sides<'_> {
         Ok(merged)
     }
 
-    /// A hard link that a lost run may have made keeps its file if the first name gets another.
+    /// A hard link that a lost run may have made keeps its file if the first name of that is
+    /// replaced or removed.
     fn detach_leftover_links(&self, merged: &mut Merged) {
-        // For each file that has lost its first name, the one that takes its place.
+        // For each file that has lost its first name, the name that is now the first.
         let mut successors = BTreeMap::<&Path, &Path>::new();
         for path in self.baseline.doubts.keys().filter(|it| !merged.changed.contains(*it)) {
             let Some(link) = self.original.get(path) else { continue };
@@ -168,7 +169,7 @@ impl Sides<'_> {
     }
 
     /// Whether this is a database that the job has written, or one of its side files.
-    fn is_of_written_database(&self, path: &Path) -> bool {
+    fn is_of_written_database(&self, path: &Path, is_written: impl Fn(&Path) -> bool) -> bool {
         let name = path.as_os_str().as_bytes();
         let main = SIDE_FILES.iter().find_map(|it| name.strip_suffix(it.as_bytes()));
         let with = |suffix: &str| {
@@ -177,7 +178,7 @@ impl Sides<'_> {
         let is_file =
             |it: &Path| self.copy.get(it).is_some_and(|it| matches!(it.form, Form::File(_)));
         let mut parts = [""].into_iter().chain(LOGS).map(with);
-        is_file(&with("")) && parts.any(|it| is_file(&it) && self.has_written(&it))
+        is_file(&with("")) && parts.any(|it| is_file(&it) && is_written(&it))
     }
 
     /// The doubtful entries that get the state of the copy. A rollback undoes the recorded changes.
@@ -190,11 +191,15 @@ impl Sides<'_> {
         let is_gone = |it: &Path| {
             (entries.contains_key(it) || self.copy.contains_key(it)) && !is_directory(self.copy, it)
         };
-        // A hard link that the job has made needs the job's version of the file.
+        // A hard link that the job has made needs the job's version of the file, under all names.
         let linked = self.copy.iter().filter_map(|(path, it)| {
             it.same_as.as_ref().filter(|_| self.has_written(path)).map(path_of)
         });
         let linked: BTreeSet<&Path> = linked.collect();
+        let is_written = |path: &Path| {
+            let first = self.copy.get(path).and_then(|it| it.same_as.as_ref());
+            self.has_written(path) || linked.contains(first.map_or(path, path_of))
+        };
         for (path, doubt) in doubts.iter().rev() {
             let is_needed = || {
                 let following = self.copy.range(path.clone()..).map(|it| it.0);
@@ -205,9 +210,8 @@ impl Sides<'_> {
                 && (doubt.is_likely_own || self.is_asked)
                 && (doubt.is_stale
                     || doubt.is_recorded && self.is_rollback
-                    || self.has_written(path)
-                    || linked.contains(path.as_path())
-                    || self.is_of_written_database(path)
+                    || is_written(path)
+                    || self.is_of_written_database(path, is_written)
                     || path.ancestors().skip(1).any(|it| is_gone(it) && self.has_written(it))
                     || !is_directory(self.original, path) && is_needed());
             if is_redone {

@@ -148,7 +148,12 @@ impl Original {
         };
         this.update.keeps_renamed = is_rollback;
         this.find_baseline(it)?;
+        let marked = this.baseline.unsynced.clone();
         unsynced::mark(&mut this.baseline, &this.place, (record, &this.tree))?;
+        // A later link or owner would hide these files from the write-back.
+        if this.baseline.unsynced != marked {
+            this.baseline.store(&this.place)?;
+        }
         Ok(this)
     }
 

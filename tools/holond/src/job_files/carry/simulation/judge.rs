@@ -190,13 +190,16 @@ impl Judge {
         SLOTS.into_iter().for_each(|slot| world.lose_cache(slot));
         let present = tokens_in(world.original.parent().expect("the user's"));
         let missing = BTreeSet::from_iter(world.programs.owed.difference(&present).copied());
+        let mut held = BTreeSet::new();
         if job.state() == JobState::Ended && !self.has_leftovers {
-            // The user may have changed a file that a failed sync has left incomplete. That change
-            // stays, and the job's version goes to the store.
-            let is_users =
-                |name| world.has("failed sync") && world.programs.used_by_user.contains(name);
-            let due = self.results.iter().filter(|it| missing.contains(&it.0) && !is_users(&it.1));
-            require(Promise::Delivered, due.map(|it| it.0))?;
+            for (token, name) in self.results.iter().filter(|it| missing.contains(&it.0)) {
+                // The user may have changed a file that a failed sync has left incomplete. That
+                // change stays, and the job's version must not expire.
+                if !world.has("failed sync") || !world.programs.changed_by_user.contains(name) {
+                    require(Promise::Delivered, [*token])?;
+                }
+                held.insert(*token);
+            }
         }
         if missing.iter().any(|it| it.0 == Who::Job) {
             world.log("the stores have");
@@ -208,6 +211,9 @@ impl Judge {
             )?;
         }
         Self::expire_stores(world);
+        if !held.is_empty() {
+            require(Promise::Delivered, held.difference(&self.kept(world)).copied())?;
+        }
         if missing.iter().any(|it| it.0 == Who::User) {
             world.log("after their expiry, the stores have");
             world.cases.insert("the user's data only in the store");

@@ -73,6 +73,15 @@ pub(super) fn files(top: &Path) -> Files {
     names(top).into_iter().map(|name| (name.clone(), content(&top.join(name)))).collect()
 }
 
+/// Each name with the inode, size and mtime of its file. Opening that could break a lease.
+fn states(top: &Path) -> BTreeSet<(PathBuf, [i64; 4])> {
+    let state = |name: PathBuf| {
+        let it = top.join(&name).metadata().ok()?;
+        Some((name, [it.ino().cast_signed(), it.len().cast_signed(), it.mtime(), it.mtime_nsec()]))
+    };
+    names(top).into_iter().filter_map(state).collect()
+}
+
 pub(super) fn tokens_in(top: &Path) -> BTreeSet<Token> {
     files(top).values().flat_map(|it| tokens(it)).collect()
 }
@@ -169,8 +178,8 @@ pub(super) struct Programs {
     held: BTreeMap<Who, Held>,
     /// The name that a program has last used.
     recent: PathBuf,
-    /// The names that the user has used since the job's start.
-    pub(super) used_by_user: BTreeSet<PathBuf>,
+    /// The names whose files the user has changed or removed since the job's start.
+    pub(super) changed_by_user: BTreeSet<PathBuf>,
 }
 
 /// An action by `who` in the tree at `top`.
@@ -185,8 +194,19 @@ struct Act<'a> {
 
 impl Programs {
     pub(super) fn new(account: Account, rng: Rng, are_apart: bool) -> Self {
-        let (cache, owed, destroyed, last, held, recent, used_by_user) = Default::default();
-        Self { account, rng, are_apart, cache, owed, destroyed, last, held, recent, used_by_user }
+        let (cache, owed, destroyed, last, held, recent, changed_by_user) = Default::default();
+        Self {
+            account,
+            rng,
+            are_apart,
+            cache,
+            owed,
+            destroyed,
+            last,
+            held,
+            recent,
+            changed_by_user,
+        }
     }
 
     /// An action may fail, as when the daemon has a lease on its file.
@@ -196,11 +216,17 @@ impl Programs {
         present.retain(|it| !self.are_apart || is_own(it));
         present.extend((who == Who::User && top.join(OUTSIDE).exists()).then(|| OUTSIDE.into()));
         let deed = Deed { text: format!("{who:?}: {action:?}"), events: Vec::new() };
+        let before = (who == Who::User && !self.are_apart).then(|| states(top));
         let mut act = Act { it: self, who, top, present, deed };
         if let Err(error) = act.perform(action) {
             act.deed.text += &format!(" fails: {}", error.kind());
         }
-        act.deed
+        let deed = act.deed;
+        if let Some(before) = before {
+            let after = states(top);
+            self.changed_by_user.extend(before.difference(&after).map(|it| it.0.clone()));
+        }
+        deed
     }
 
     /// Has the job sync all its files.
@@ -251,7 +277,6 @@ impl Act<'_> {
 
     fn mention(&mut self, name: PathBuf) -> PathBuf {
         self.deed.text += &format!(" {}", name.display());
-        self.it.used_by_user.extend((self.who == Who::User).then(|| name.clone()));
         self.it.recent = name;
         self.top.join(&self.it.recent)
     }

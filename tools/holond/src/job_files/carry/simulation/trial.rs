@@ -112,7 +112,7 @@ impl<'a> Trial<'a> {
             world.act(if is_jobs { Who::Job } else { Who::User }, Some(Action::Rewrite));
         }
         world.programs.sync(&world.original);
-        world.programs.used_by_user.clear();
+        world.programs.changed_by_user.clear();
         world.record = Default::default();
         let job = JobRecord {
             account: world.rig.user.clone(),

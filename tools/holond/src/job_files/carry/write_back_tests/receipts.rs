@@ -183,6 +183,26 @@ fn a_restore_after_a_failed_end_writes_the_checkpoints_files_again() {
 }
 
 #[test]
+fn a_write_error_of_a_lost_run_is_not_missed() {
+    holon_simkit::needs_root!();
+    on_thin_device(|bench| {
+        bench.hear(|it| it.checkpoints.every_ms = Some(60_000));
+        bench.begin_in_original();
+        bench.while_full(|| drop(sh(&bench.original, WRITE)));
+        let reader = bench.checkpoint(|_| ());
+        bench.hear(|it| it.forge().state = JobState::Lost);
+        witnesses::tick(&bench.it.jobs);
+        bench.hear(|it| it.forge().state = JobState::Running);
+        // This gives the job a copy.
+        sh(&bench.original, "echo 1 >doubtful");
+        assert!(bench.roll_back(&reader, None));
+        sh(&bench.original, "ln result link; rm link");
+        assert_eq!(bench.end(), None);
+        assert!(bench.has_result_after_remount());
+    });
+}
+
+#[test]
 fn a_rollback_after_a_failed_end_does_not_just_shorten_a_file() {
     holon_simkit::needs_root!();
     on_thin_device(|bench| {

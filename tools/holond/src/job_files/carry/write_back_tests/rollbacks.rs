@@ -337,6 +337,7 @@ fn a_database_and_its_side_files_stay_or_go_together() {
     for (script, expected) in [
         (":", "db-journal:2 db.c:2 db:2"),
         ("echo 3 >db", "db.c:2 db:3"),
+        ("ln db db.old", "db.c:2 db.old:1 db:1"),
         ("echo 3 >db-wal", "db-wal:3 db.c:2 db:1"),
     ] {
         let bench = Bench::new(false, "echo 1 >db");
@@ -347,6 +348,25 @@ fn a_database_and_its_side_files_stay_or_go_together() {
         assert_eq!(bench.end(), None);
         assert_eq!(sh(&bench.original, "echo $(grep -r . | LC_ALL=C sort)").trim(), expected);
         assert!(script == ":" || bench.kept("db db-journal") == "2\n2\n");
+    }
+}
+
+#[test]
+fn hard_links_of_either_run_keep_their_content() {
+    holon_simkit::needs_root!();
+    for (lost, restored, expected) in [
+        ("echo 2 >>a", "ln b c", "a:1 b:1 c:1"),
+        ("rm a b", "ln a c", "a:1 b:1 c:1"),
+        ("ln a c; ln a d", "rm a b", "c:1 d:1"),
+        ("ln a c", "echo 3 >>a", "a:1 a:3 b:1 b:3 c:1"),
+    ] {
+        let bench = Bench::new(false, "echo 1 >a; ln a b");
+        let reader = bench.checkpoint(|_| ());
+        sh(&bench.original, lost);
+        assert!(bench.roll_back(&reader, None));
+        sh(&bench.copy, restored);
+        assert_eq!(bench.end(), None, "{lost}");
+        assert_eq!(sh(&bench.original, "echo $(grep -r . | LC_ALL=C sort)").trim(), expected);
     }
 }
 
