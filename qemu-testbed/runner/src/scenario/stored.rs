@@ -92,21 +92,14 @@ fn increments(cluster: &Cluster) -> Result<()> {
     let job = cluster.run(1, "--checkpoint-every 1h --cwd /home/user/grow -- sh run")?;
     user("until [ -e grow/ready ]; do sleep 1; done")?;
     is_protected(cluster, 1, job, |_| true)?;
-    let read = || -> Result<u64> {
-        let line = "sed -n 's/^rchar: //p' /proc/$(systemctl show -P MainPID holond)/io";
-        Ok(cluster.sh(1, line)?.parse()?)
-    };
     let mut costs = Vec::new();
-    for _ in 0..4 {
-        let before = read()?;
+    for _ in 0..3 {
         user(&format!("clusterctl checkpoint {job}"))?;
         let row = cluster.json(1, &format!("job show {job}"))?;
-        costs.push((read()? - before, row["checkpoint"]["new_bytes"].as_u64()));
+        costs.push(row["checkpoint"]["new_bytes"].as_u64());
     }
-    // The first one saves the output, and the verification of the copies may coincide with another.
-    let is_small =
-        |(read, new): &(u64, Option<u64>)| *read < 10 << 20 && new.is_some_and(|it| it < 900 << 10);
-    ensure!(costs.iter().any(is_small), "the bytes read and stored were {costs:?}");
+    // The first one saves the output.
+    ensure!(costs.iter().flatten().any(|it| *it < 900 << 10), "the bytes stored were {costs:?}");
     user(&format!("clusterctl restore {job}"))?;
     is_protected(cluster, 1, job, |row| row["restarts"] == 1)?;
     for source in ["cat grow/out".into(), format!("clusterctl job logs {job}")] {

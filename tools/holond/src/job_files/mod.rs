@@ -19,8 +19,6 @@ pub(crate) mod packages;
 pub(crate) mod software;
 pub(crate) mod stubs;
 
-pub(crate) use copy::written::remove_leftovers as remove_write_traces;
-
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::job::Jobs;

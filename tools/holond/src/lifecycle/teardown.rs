@@ -7,7 +7,7 @@ use crate::host::cgroup::{self, Instance};
 use crate::host::systemd;
 use crate::job::lifecycle::logout;
 use crate::kernel::module;
-use crate::{job_files, volume, wireguard};
+use crate::{volume, wireguard};
 use anyhow::{ensure, Context, Result};
 use std::collections::HashMap;
 use std::fs;
@@ -44,9 +44,19 @@ impl Remaining {
     }
 }
 
+/// Removes the tracefs instances with which release 0.3.0 has followed writes. An upgrade replaces
+/// this program before it stops that daemon. Only for cluster version 10.
+fn remove_write_traces() {
+    for entry in fs::read_dir("/sys/kernel/tracing/instances").into_iter().flatten().flatten() {
+        if entry.file_name().as_encoded_bytes().starts_with(b"holon-writes-") {
+            let _ = fs::remove_dir(entry.path());
+        }
+    }
+}
+
 /// Runs after the daemon has stopped: logs what keeps running, or unloads the module at shutdown.
 pub fn ended() -> Result<()> {
-    job_files::remove_write_traces();
+    remove_write_traces();
     if let Some(names) = Remaining::look().names() {
         log::warn!("still running without holond: {names}");
     }

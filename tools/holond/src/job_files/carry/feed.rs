@@ -110,7 +110,7 @@ impl<'a> Feed<'a> {
     }
 
     fn send(&mut self, scan: Scan<'_>, in_use: Vec<Arg>, progress: &dyn Fn(u64)) -> Result<()> {
-        let listing = self.scanner.follow(&self.tree, scan, &mut Chunks::update)?;
+        let listing = self.scanner.scan(&self.tree, scan, &mut Chunks::of)?;
         let removed = self.sent.keys().filter(|it| !listing.contains_key(*it));
         let changed = listing.keys().filter(|it| self.sent.get(*it) != listing.get(*it));
         let changes: Changes = removed

@@ -82,7 +82,7 @@ pub(super) fn tree(record: &JobRecord, index: usize) -> Result<Tree> {
 
 /// Lists an original. The entries that are not taken, or that the user cannot read, are stubs.
 fn scan(scanner: &mut Scanner<Chunks>, tree: &Tree, scan: Scan<'_>) -> Result<Listing> {
-    match scanner.follow(tree, scan, &mut Chunks::update) {
+    match scanner.scan(tree, scan, &mut Chunks::of) {
         Err(error) if error.downcast_ref() == Some(&Errno::EACCES) => {}
         // As a stub it is never replaced, so it cannot reach the unencrypted store.
         Err(error) if error.is::<Encrypted>() => {}
@@ -102,7 +102,7 @@ fn scan(scanner: &mut Scanner<Chunks>, tree: &Tree, scan: Scan<'_>) -> Result<Li
         rights::with(tree.user.as_ref(), test).unwrap_or(false)
     };
     let takes = |path: &Path| (scan.takes)(path) && !is_denied(path);
-    scanner.follow(tree, Scan { takes: &takes, ..scan }, &mut Chunks::update)
+    scanner.scan(tree, Scan { takes: &takes, ..scan }, &mut Chunks::of)
 }
 
 /// Other programs go on using the directory, so entries can vanish during a scan. The commit

@@ -13,9 +13,8 @@ use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::{link_to, Candidate};
 use crate::job_files::copy::listing::{Item, Listing};
 use crate::job_files::copy::scan::{Scan, Scanner};
-use crate::job_files::copy::stored::{save_content, update_content};
+use crate::job_files::copy::stored::save_content;
 use crate::job_files::copy::walk::Tree;
-use crate::job_files::copy::written::{Follower, Outlook};
 use crate::job_files::digest::path_of;
 use crate::job_files::JobFiles;
 use crate::job_files::{Audience, Progress};
@@ -65,7 +64,6 @@ pub(super) fn entries(listing: Listing<Content>) -> Entries {
 pub(crate) struct Memo {
     scanners: HashMap<PathBuf, Scanner<Content>>,
     etc_bytes: u64,
-    log_follower: Follower<Content>,
     /// The log for the next pass, if the caller has saved it already.
     pub(crate) log: Option<Content>,
 }
@@ -213,8 +211,8 @@ impl<'a> Saver<'a> {
             tree.user = Some(self.job.record.account.clone());
         }
         let scanner = self.memo.scanners.entry(key.into()).or_default();
-        scanner.follow(&tree, Scan { omits_checkpoints: true, ..scan }, &mut |file, earlier| {
-            let content = update_content(self.writer, file, earlier)?;
+        scanner.scan(&tree, Scan { omits_checkpoints: true, ..scan }, &mut |file| {
+            let content = save_content(self.writer, file)?;
             let before = self.read_bytes >> 20;
             self.read_bytes += content.stored_len();
             if self.read_bytes >> 20 != before {
@@ -277,8 +275,7 @@ impl<'a> Saver<'a> {
             let flags = libc::O_NONBLOCK | libc::O_NOFOLLOW;
             let log =
                 File::options().read(true).custom_flags(flags).open(path).context("its log")?;
-            let save = |earlier| update_content(self.writer, &log, earlier);
-            files.log = self.memo.log_follower.read(&log, Outlook::Changing, save)?;
+            files.log = save_content(self.writer, &log)?;
         }
         Ok(files)
     }

@@ -14,6 +14,8 @@
 //! up the numbers in between.
 
 mod edit;
+#[cfg(test)]
+mod increment_tests;
 pub(crate) mod listing;
 pub(crate) mod mirror;
 pub(crate) mod receive;
@@ -25,7 +27,6 @@ pub(crate) mod stub;
 #[cfg(test)]
 mod tests;
 pub(crate) mod walk;
-pub(crate) mod written;
 
 use super::digest::FileDigest;
 use holon_api::arg::Arg;

@@ -8,7 +8,6 @@
 
 use super::listing::{check_repeated, Form, Item, Listing};
 use super::walk::{is_change, Entry, Tree};
-use super::written::{Earlier, Follower, Outlook};
 use super::{stub, Attributes, Kind};
 use crate::host::encryption::Encrypted;
 use crate::host::rights;
@@ -21,9 +20,6 @@ use nix::time::{clock_gettime, ClockId};
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::path::Path;
-
-/// For so many seconds after its last change, a file is watched for the next one.
-const RECENT_TIME: i64 = 3600;
 
 /// A device and an inode number.
 pub(crate) type Inode = (u64, u64);
@@ -72,14 +68,6 @@ impl Version {
         Self { inode: (stat.st_dev, stat.st_ino), len: stat.st_size, changed }
     }
 
-    fn outlook(&self, now: (i64, i64), is_changing: bool) -> Outlook {
-        match is_changing {
-            true => Outlook::Changing,
-            false if self.changed.0.saturating_add(RECENT_TIME) > now.0 => Outlook::MayChange,
-            false => Outlook::Idle,
-        }
-    }
-
     /// Whether a change after the time `now` is sure to get another ctime.
     fn is_settled(&self, now: (i64, i64)) -> bool {
         // Small ext4 inodes have only seconds.
@@ -87,15 +75,11 @@ impl Version {
     }
 }
 
-/// Describes the content of a file, given what is still valid of its previous description.
-pub(crate) type Update<'a, C> = &'a mut dyn FnMut(&File, Option<Earlier<C>>) -> Result<C>;
-
 /// What the previous scan of a tree has read.
 #[derive(Default)]
 pub(crate) struct Scanner<C> {
     /// The flag tells that the file was read while its writer was paused.
     known: HashMap<Version, (Item<C>, bool)>,
-    followers: HashMap<Inode, Follower<C>>,
 }
 
 impl<C: Clone> Scanner<C> {
@@ -106,40 +90,10 @@ impl<C: Clone> Scanner<C> {
         scan: Scan<'_>,
         read: &mut dyn FnMut(&File) -> Result<C>,
     ) -> Result<Listing<C>> {
-        self.list(tree, scan, &walk(tree, scan)?, &mut |file, _, _| read(file))
-    }
-
-    /// Like [`Self::scan`], for a tree that is scanned again. While this scanner exists, the writes
-    /// to its large files are traced, so that only the written ranges have to be read.
-    pub(crate) fn follow(
-        &mut self,
-        tree: &Tree,
-        scan: Scan<'_>,
-        update: Update<'_, C>,
-    ) -> Result<Listing<C>> {
-        let (walked, mut followers) = (walk(tree, scan)?, std::mem::take(&mut self.followers));
-        let listing = self.list(tree, scan, &walked, &mut |file, inode, outlook| {
-            let mut follower = followers.remove(&inode).unwrap_or_default();
-            let content = follower.read(file, outlook, |earlier| update(file, earlier));
-            followers.extend(follower.is_watching().then_some((inode, follower)));
-            content
-        })?;
-        let inodes = walked.1.iter().map(|it| Version::of(&it.stat).inode);
-        self.followers = inodes.filter_map(|it| followers.remove_entry(&it)).collect();
-        Ok(listing)
-    }
-
-    fn list(
-        &mut self,
-        tree: &Tree,
-        scan: Scan<'_>,
-        (now, entries): &Walked,
-        read: &mut dyn FnMut(&File, Inode, Outlook) -> Result<C>,
-    ) -> Result<Listing<C>> {
+        let (now, entries) = &walk(tree, scan)?;
         let (writers, device) = ((scan.writers)()?, entries[0].stat.st_dev);
         let has_exact_times = has_exact_times(tree)?;
         let mut previous = std::mem::take(&mut self.known);
-        let seen: HashSet<Inode> = previous.keys().map(|it| it.inode).collect();
         let (mut listing, mut first_names) = (Listing::<C>::new(), HashMap::<Inode, &Path>::new());
         let mut repeated_len = 0_u64;
         for entry in entries {
@@ -157,12 +111,11 @@ impl<C: Clone> Scanner<C> {
                 let was_paused = known
                     .as_ref()
                     .map_or_else(|| !is_quiet && (scan.is_paused)(version.inode), |it| it.1);
-                let outlook = version.outlook(*now, !is_quiet || seen.contains(&version.inode));
-                let mut read = |file: &File| read(file, version.inode, outlook);
                 let found = match known {
                     Some((item, _)) => Ok(Some(item)),
-                    None => open(tree, entry, scan)
-                        .and_then(|it| item(tree, entry, scan, it, &mut read)),
+                    None => {
+                        open(tree, entry, scan).and_then(|it| item(tree, entry, scan, it, read))
+                    }
                 };
                 // The other jobs in an original go on while this one is frozen.
                 let is_shared = scan.is_frozen && !scan.is_copy && is_quiet;
@@ -170,7 +123,7 @@ impl<C: Clone> Scanner<C> {
                     Ok(Some(item)) => item,
                     Ok(None) => continue,
                     Err(error) if is_shared && is_gone(&error) => {
-                        let item = successor(tree, entry, scan, &mut read)?;
+                        let item = successor(tree, entry, scan, read)?;
                         listing.extend(item.map(|item| (entry.path.clone(), item)));
                         continue;
                     }

@@ -3,7 +3,6 @@
 use super::listing::next_data;
 use super::snapshot::Snapshot;
 use super::walk::{is_change, Entry, Tree};
-use super::written::{Earlier, Follower, Outlook};
 use super::{Kind, Object, Op, BLOB_LEN_MAX, CHUNK_LEN, OPS_MAX, PAGE_LEN};
 use crate::cluster::record::{log_path, JobRecord};
 use crate::init::portable::{below, CONFIGURATION, SCRATCH, STAGING};
@@ -40,7 +39,6 @@ pub(crate) struct Sender<'a> {
     send: Send<'a>,
     root: PathBuf,
     log: Option<PathBuf>,
-    log_follower: Follower<()>,
     /// The lowest inode number of the job's own temporary files, if they are copied. Every init
     /// creates those below it.
     first_number: Option<u64>,
@@ -89,7 +87,6 @@ impl<'a> Sender<'a> {
             send,
             root: root.into(),
             log: Some(below(root, log_path(job))),
-            log_follower: Follower::default(),
             first_number: None,
             sent: HashMap::new(),
             next_number: 0,
@@ -198,9 +195,7 @@ impl<'a> Sender<'a> {
         let result = trees(self).and_then(|()| {
             if let Some(path) = &self.log {
                 let log = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path);
-                let (log, mut follower) = (log.context("its log")?, take(&mut self.log_follower));
-                follower.read(&log, Outlook::Changing, |it| self.update(Object::Log, &log, it))?;
-                self.log_follower = follower;
+                self.content(Object::Log, &log.context("its log")?)?;
             }
             self.ops.push(Op::Compare(files));
             self.flush()
@@ -310,10 +305,6 @@ impl<'a> Sender<'a> {
 
     /// Sends the pages of a file that the receiver does not have yet. Holes are not read.
     fn content(&mut self, object: Object, file: &File) -> Result<()> {
-        self.update(object, file, None)
-    }
-
-    fn update(&mut self, object: Object, file: &File, earlier: Option<Earlier<()>>) -> Result<()> {
         let (len, mut sent) =
             (file.metadata()?.len(), self.sent.remove(&object).unwrap_or_default());
         if len != sent.len {
@@ -328,10 +319,6 @@ impl<'a> Sender<'a> {
             let written = sent.chunks.range(offset..).next().map(|(offset, _)| *offset);
             let next = data.into_iter().chain(written).min();
             let Some(start) = next.filter(|start| *start < len) else { break };
-            if let Some(end) = earlier.as_ref().and_then(|it| it.skip_chunks(start)) {
-                offset = end;
-                continue;
-            }
             bytes.resize(CHUNK_LEN.min(len - start) as usize, 0);
             let got = file.read_at(&mut bytes, start)?;
             // The running job may have truncated the file.

@@ -3,12 +3,11 @@
 use super::listing::{read_data, Chunks, Form, Listing};
 use super::mirror::Supply;
 use super::receive::{Allocate, Receiver};
-use super::written::{read_range, Earlier};
 use super::{Kind, Object, Op, CHUNK_LEN};
 use crate::init::portable::{Store, SCRATCH};
 use crate::job_files::digest::{path_of, Cache};
 use anyhow::{ensure, Context, Result};
-use holon_checkpoint_file::{Content, Reader, Writer, BLOCK_LEN};
+use holon_checkpoint_file::{Content, Reader, Writer};
 use std::collections::HashMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -22,30 +21,6 @@ const NUMBER_MAX: u64 = 1 << 20;
 pub(crate) fn save_content(writer: &mut Writer, file: &File) -> Result<Content> {
     let mut content = Content::default();
     let len = read_data(file, |offset, bytes| writer.add(&mut content, offset, bytes))?;
-    content.set_len(len);
-    Ok(content)
-}
-
-/// Like [`save_content`], without reading what is unchanged since `writer` has got `earlier`.
-pub(crate) fn update_content(
-    writer: &mut Writer,
-    file: &File,
-    earlier: Option<Earlier<Content>>,
-) -> Result<Content> {
-    let Some(earlier) = earlier else { return save_content(writer, file) };
-    let (mut content, len) = (Content::default(), file.metadata()?.len());
-    let extents = Vec::from_iter(earlier.content.extents());
-    for (range, is_unchanged) in earlier.parts(len, BLOCK_LEN as u64) {
-        if !is_unchanged {
-            read_range(file, range, |offset, bytes| writer.add(&mut content, offset, bytes))?;
-            continue;
-        }
-        let first = extents.partition_point(|it| it.offset + it.len <= range.start);
-        for extent in extents[first..].iter().take_while(|it| it.offset < range.end) {
-            let start = extent.offset.max(range.start);
-            content.repeat(&[*extent], start, range.end.min(extent.offset + extent.len) - start)?;
-        }
-    }
     content.set_len(len);
     Ok(content)
 }

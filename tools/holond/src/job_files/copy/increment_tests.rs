@@ -1,43 +1,23 @@
-//! The writes are traced only for root and on ext4. Elsewhere, these tests check the content and
-//! the size of the increments, and not how much is read.
+//! Repeated checkpoints and passes store and send only what has changed, and miss no change.
 
-use super::*;
-use crate::job_files::copy::listing::Listing;
-use crate::job_files::copy::scan::{Scan, Scanner};
-use crate::job_files::copy::send::Sender;
-use crate::job_files::copy::stored::update_content;
-use crate::job_files::copy::walk::Tree;
+use super::listing::Listing;
+use super::scan::{Scan, Scanner};
+use super::send::Sender;
+use super::stored::save_content;
+use super::walk::Tree;
+use anyhow::Result;
 use holon_checkpoint_file::{Content, Format, Reader, Writer};
 use holon_simkit::Rng;
 use nix::fcntl::{fallocate, FallocateFlags};
 use nix::sys::memfd::{memfd_create, MFdFlags};
 use nix::sys::mman::{mmap, MapFlags, ProtFlags};
-use nix::sys::statfs::{statfs, EXT4_SUPER_MAGIC};
-use parking_lot::Mutex;
+use std::fs::File;
 use std::io::Write;
 use std::num::NonZeroUsize;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 const MIB: u64 = 1 << 20;
-/// All watches of a process share one buffer, whose events count as bytes that are read.
-static ALONE: Mutex<()> = Mutex::new(());
-
-fn is_traced() -> bool {
-    nix::unistd::geteuid().is_root()
-        && statfs("/var/tmp").is_ok_and(|it| it.filesystem_type() == EXT4_SUPER_MAGIC)
-        && tempfile::tempfile_in("/var/tmp").is_ok_and(|it| Watch::begin(&it, 100).is_some())
-}
-
-/// The bytes that `work` reads.
-fn read_by(work: impl FnOnce() -> Result<()>) -> Result<u64> {
-    let count = || {
-        let text = std::fs::read_to_string("/proc/thread-self/io")?;
-        anyhow::Ok(text.split_whitespace().nth(1).unwrap_or_default().parse::<u64>()?)
-    };
-    let before = count()?;
-    work().and_then(|()| Ok(count()? - before))
-}
 
 /// Writes as a program does that prints its results. No two pages are equal.
 fn print(mut file: &File, len: u64) -> Result<()> {
@@ -83,18 +63,16 @@ impl Job {
         let inode = nix::sys::stat::fstat(&self.out).map(|it| (it.st_dev, it.st_ino))?;
         let scan = Scan { writers: &|| Ok([inode].into()), ..Scan::ORIGINAL };
         writer.begin();
-        let listing =
-            self.scanner.follow(&tree, scan, &mut |file, it| update_content(writer, file, it))?;
+        let listing = self.scanner.scan(&tree, scan, &mut |file| save_content(writer, file))?;
         writer.section("files", &listing)?;
         writer.commit().map(|_| listing)
     }
 
-    /// The size of an increment after `change`, and the bytes that it reads.
-    fn cost(&mut self, change: impl FnOnce(&Self) -> std::io::Result<()>) -> Result<(u64, u64)> {
+    /// The size of an increment after `change`.
+    fn cost(&mut self, change: impl FnOnce(&Self) -> std::io::Result<()>) -> Result<u64> {
         change(self)?;
         let before = self.writer.len();
-        let read = read_by(|| self.save().map(drop))?;
-        Ok((self.writer.len() - before, read))
+        self.save().map(|_| self.writer.len() - before)
     }
 
     fn assert_saved(&mut self, what: &str) -> Result<()> {
@@ -107,36 +85,32 @@ impl Job {
 }
 
 /// The worst cost of a few bytes that are written sequentially, or by `echo >>`.
-fn cost_of_appends(files: usize, output_len: u64) -> Result<(u64, u64)> {
+fn cost_of_appends(files: usize, output_len: u64) -> Result<u64> {
     let mut job = Job::new(files, output_len)?;
     job.save()?;
     job.cost(|it| (&it.out).write_all(b"the files are older than this line\n"))?;
     let kept = job.cost(|it| (&it.out).write_all(b"a line\n"))?;
     let reopened = job.cost(|it| File::options().append(true).open(&it.path)?.write_all(b"1\n"))?;
-    Ok((kept.0.max(reopened.0), kept.1.max(reopened.1)))
+    Ok(kept.max(reopened))
 }
 
 #[test]
 fn an_increment_does_not_grow_with_the_number_of_files() -> Result<()> {
-    let _alone = ALONE.lock();
     let (few, many) = (cost_of_appends(1000, 0)?, cost_of_appends(10_000, 0)?);
-    assert!(many.0 <= 2 * few.0 && many.0 <= 48 << 10, "{few:?} and {many:?}");
-    assert!(!is_traced() || many.1 <= 2 * few.1, "{few:?} and {many:?}");
+    assert!(many <= 2 * few && many <= 48 << 10, "{few} and {many}");
     Ok(())
 }
 
 #[test]
 fn an_increment_does_not_grow_with_the_earlier_output() -> Result<()> {
-    let _alone = ALONE.lock();
     let (little, much) = (cost_of_appends(0, 20 * MIB)?, cost_of_appends(0, 200 * MIB)?);
-    assert!(much.0 <= 2 * little.0, "{little:?} and {much:?}");
-    assert!(!is_traced() || much.1 <= 2 * little.1 && much.1 < 16 << 10, "{little:?} and {much:?}");
+    assert!(much <= 2 * little, "{little} and {much}");
     Ok(())
 }
 
 #[test]
-fn the_last_pass_of_a_move_reads_only_the_end_of_a_file_and_of_the_log() -> Result<()> {
-    let (_alone, job) = (ALONE.lock(), Job::new(0, 20 * MIB)?);
+fn the_last_pass_of_a_move_sends_only_the_changes_of_the_log() -> Result<()> {
+    let job = Job::new(0, 20 * MIB)?;
     let record = crate::cluster::record::JobRecord {
         has_log: true,
         ..crate::cluster::record::tests::record(1, 0)
@@ -147,16 +121,10 @@ fn the_last_pass_of_a_move_reads_only_the_end_of_a_file_and_of_the_log() -> Resu
     std::fs::hard_link(&job.path, log)?;
     let mut sender =
         Sender::for_move(root.path(), &record, 1, &|_, _, _| Ok(())).map_err(|it| it.error)?;
-    let (tree, mut scanner) = (job.tree()?, Scanner::default());
-    let mut pass = || {
-        sender.send_ahead(Vec::new()).map_err(|it| it.error)?;
-        scanner.follow(&tree, Scan::ORIGINAL, &mut Chunks::update).map(drop)
-    };
-    pass()?;
+    sender.send_ahead(Vec::new()).map_err(|it| it.error)?;
     job.out.write_all_at(b"x", 5 * MIB + 4096)?;
     (&job.out).write_all(b"a line\n")?;
-    let read = read_by(pass)?;
-    assert!(!is_traced() || read < MIB, "{read} bytes");
+    sender.send_ahead(Vec::new()).map_err(|it| it.error)?;
     assert_eq!(sender.copied_bytes(), 20 * MIB + 4096 + 7);
     Ok(())
 }
@@ -206,17 +174,13 @@ fn change(job: &Job, mapping: *mut u8, rng: &mut Rng) -> Result<&'static str> {
 
 #[test]
 fn every_kind_of_change_is_seen() -> Result<()> {
-    let (_alone, mut job, mut rng) = (ALONE.lock(), Job::new(0, 6 * MIB)?, Rng::new(1));
+    let (mut job, mut rng) = (Job::new(0, 6 * MIB)?, Rng::new(1));
     let (len, access) = (NonZeroUsize::new(4 << 20).expect("not 0"), ProtFlags::PROT_WRITE);
     // SAFETY: the kernel chooses the address.
     let mapping = unsafe { mmap(None, len, access, MapFlags::MAP_SHARED, &job.out, 0) }?;
-    let mut hashes = Follower::default();
     for _ in 0..100 {
         let what = change(&job, mapping.as_ptr().cast(), &mut rng)?;
         job.assert_saved(what)?;
-        let file = File::open(&job.path)?;
-        let updated = hashes.read(&file, Outlook::Changing, |it| Chunks::update(&file, it))?;
-        assert!(updated == Chunks::of(&file)?, "after {what}");
     }
     // SAFETY: it is not used again.
     Ok(unsafe { nix::sys::mman::munmap(mapping, len.get()) }?)
@@ -224,7 +188,7 @@ fn every_kind_of_change_is_seen() -> Result<()> {
 
 #[test]
 fn writes_during_a_scan_are_seen_by_the_next_one() -> Result<()> {
-    let (_alone, mut job) = (ALONE.lock(), Job::new(0, 4 * MIB)?);
+    let mut job = Job::new(0, 4 * MIB)?;
     for seed in 0..10 {
         let out = job.out.try_clone()?;
         let writer = std::thread::spawn(move || {
@@ -238,17 +202,4 @@ fn writes_during_a_scan_are_seen_by_the_next_one() -> Result<()> {
         job.assert_saved("concurrent writes")?;
     }
     Ok(())
-}
-
-#[test]
-fn lost_events_make_the_whole_file_count_as_changed() -> Result<()> {
-    let (_alone, mut job, noisy) = (ALONE.lock(), Job::new(0, 2 * MIB)?, Job::new(0, 2 * MIB)?);
-    let mut follower = Follower::default();
-    follower.read(&noisy.out, Outlook::Changing, |_| Ok(()))?;
-    job.save()?;
-    let flood = || (0..20_000).try_for_each(|_| noisy.out.set_len(2 * MIB));
-    flood()?;
-    job.out.write_all_at(b"the event for this is overwritten", MIB)?;
-    flood()?;
-    job.assert_saved("lost events")
 }
