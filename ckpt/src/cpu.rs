@@ -12,13 +12,10 @@ use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
 use crate::object::subject::{ImageKind, Subject};
 
-/// The first cluster version that moves processes between different CPUs.
-pub const CLUSTER_VERSION: u32 = 10;
-
 /// Why a process may go only to a CPU with exactly the features of its source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Equality {
-    /// Its home or origin has an older release, to which it could not return otherwise.
+    /// Release 0.3.0 sets this if the home or the origin has release 0.2.0.
     Release,
     /// It is a compiler that asks for the native CPU.
     Native,

@@ -31,11 +31,9 @@ fn process(pagemap: Pagemap) -> Manifest {
 }
 
 #[test]
-fn only_a_list_that_version_9_cannot_read_is_packed() {
-    for (count, is_long, run_len) in [(1 << 18, false, 16), ((1 << 18) + 1, true, 2)] {
-        let pagemap = scattered(0, count, 2);
-        assert_eq!(pagemap.is_long(), is_long);
-        let manifest = process(pagemap);
+fn only_a_long_list_is_packed() {
+    for (count, run_len) in [(1 << 18, 16), ((1 << 18) + 1, 2)] {
+        let manifest = process(scattered(0, count, 2));
         let image = manifest.encode().expect("encodes");
         assert_eq!(image.len() as u64 / count, run_len);
         assert!(Manifest::decode(&image) == Ok(manifest), "{count} runs");
@@ -62,7 +60,6 @@ fn no_huge_page_is_forgotten() {
     for index in 0..HUGE {
         assert_eq!(pagemap.push_huge(FIRST / 512 + 2 * index, 1), Ok(true));
     }
-    assert!(pagemap.is_long());
     let manifest = process(pagemap);
     assert!(Manifest::decode(&manifest.encode().expect("encodes")) == Ok(manifest));
 }

@@ -4,11 +4,9 @@
 /// formats that nodes exchange, and increases by one with each release that extends them.
 pub const VERSION: u32 = 11;
 
-/// The first version that accepts [`crate::wire::DatagramKind::Pages`].
+/// The first version that accepts [`crate::wire::DatagramKind::Pages`]. An older node can still
+/// connect, although no process moves there.
 pub const PAGES: u32 = 10;
-
-/// The first version that knows [`crate::msg::migrate::Progress`].
-pub const PROGRESS: u32 = 10;
 
 /// The first version that restores the orphans of a tree in groups and sessions of their own.
 /// Only for cluster version 10.

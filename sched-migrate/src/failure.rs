@@ -207,9 +207,6 @@ pub enum Failure {
     PoolFull,
 }
 
-/// The first cluster version that knows [`Failure::PoolFull`].
-pub const POOL_FULL_VERSION: u32 = 10;
-
 /// The usual cause of an error that an ordinary process can meet in a restore.
 const fn hint(errno: u16) -> &'static str {
     match errno {

@@ -120,9 +120,6 @@ pub struct MemoryPolicies {
 }
 
 impl MemoryPolicies {
-    /// The first cluster version that can restore them.
-    pub const CLUSTER_VERSION: u32 = 10;
-
     /// Whether the process has none.
     pub fn is_empty(&self) -> bool {
         self.threads.is_empty() && self.ranges.is_empty()

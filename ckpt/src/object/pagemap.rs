@@ -9,8 +9,6 @@ use crate::error::{DecodeError, EncodeError, Field};
 use crate::image::{Kind, Reader, Record, Writer};
 use crate::limits::{ADDRESS_MAX, HUGE_PAGES, PAGE_LEN};
 
-/// The first cluster version that reads a pagemap of any length: see [`Pagemap::is_long`].
-pub const LONG_VERSION: u32 = 10;
 /// The most ranges of pages, and of huge pages, that are encoded without packing them.
 const PLAIN_MAX: usize = 1 << 18;
 const PLAIN_HUGE_MAX: usize = 1 << 16;
@@ -123,11 +121,6 @@ impl Pagemap {
             count
         };
         of_level(HUGE_PAGES) + of_level(HUGE_PAGES * HUGE_PAGES)
-    }
-
-    /// Whether only a node of [`LONG_VERSION`] or later can read it.
-    pub fn is_long(&self) -> bool {
-        self.ranges.len() > PLAIN_MAX || self.huge.len() > PLAIN_HUGE_MAX
     }
 
     /// Appends a range, and merges it with the last one if they touch or overlap. Returns `false`

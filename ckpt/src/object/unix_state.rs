@@ -65,7 +65,7 @@ pub struct UnixState {
 }
 
 impl UnixState {
-    /// The first cluster version that knows the record.
+    /// The first cluster version that knows the record. Only for cluster version 10.
     pub const CLUSTER_VERSION: u32 = 11;
 
     /// Whether there is nothing to record.

@@ -17,7 +17,7 @@ pub struct Vfork {
 }
 
 impl Vfork {
-    /// The first cluster version that can read it.
+    /// The first cluster version that can read it. Only for cluster version 10.
     pub const CLUSTER_VERSION: u32 = 11;
 }
 

@@ -294,7 +294,7 @@ impl Reader<'_> {
             frame: page.frame(),
             is_shared: page.is_shared(),
         };
-        let is_sent = if space.target_has_cache && shared.is_candidate(&source) {
+        let is_sent = if shared.is_candidate(&source) {
             reply.add_shared(request, offset, &page, |content| {
                 shared.answer(space, &source, content, get.flags)
             })

@@ -29,9 +29,6 @@ use crate::net::{now, page_checksum};
 /// The thread that drops expired pages.
 pub(super) const THREADS: usize = 1;
 
-/// The first cluster version that knows the replies `Shared` and `Cached`.
-pub(super) const CLUSTER_VERSION: u32 = 10;
-
 /// The cache uses at most this fraction of the node's memory.
 const CACHE_DIVISOR: usize = 8;
 const ARRIVALS_MAX: usize = 256;

@@ -30,9 +30,6 @@ use vm_remote::{
     source::{Phase, Release, Source, Verdict},
 };
 
-use super::shared::CLUSTER_VERSION;
-use crate::net;
-
 /// Called on the workqueue when an address space has been released. It may sleep.
 pub(crate) type OnRelease = Box<dyn FnOnce(Release) + Send>;
 
@@ -45,8 +42,6 @@ pub(super) struct SourceSpace {
     on_release: Mutex<Option<OnRelease>>,
     /// The bytes of page data that have been served.
     pub(super) served: AtomicU64,
-    /// Whether the target's release can keep shared pages.
-    pub(super) target_has_cache: bool,
     /// The pages that have been sent as `Shared`.
     pub(super) named: Mutex<NamedPages>,
     _hold: ModuleRef,
@@ -111,14 +106,12 @@ impl Sources {
         target: Slot,
         on_release: OnRelease,
     ) -> Result<SpaceId> {
-        let version = net::peer(target).map(|(_, info, _)| info.module_version);
         let space = SourceSpace {
             mm,
             swappable,
             state: SpinLock::new(lock_class!(c"holon-source"), Source::new(target))?,
             on_release: Mutex::new(lock_class!(c"holon-release"), Some(on_release))?,
             served: AtomicU64::new(0),
-            target_has_cache: version.is_some_and(|version| version >= CLUSTER_VERSION),
             named: Mutex::new(lock_class!(c"holon-named"), NamedPages::new())?,
             _hold: ModuleRef::new().ok_or(Errno::ESHUTDOWN)?,
         };

@@ -37,8 +37,7 @@ impl Prepared {
     }
 }
 
-/// The step that the receiver waits for is slow, but advancing. Either side may send it, to a peer
-/// that has [`crate::release::PROGRESS`].
+/// The step that the receiver waits for is slow, but advancing. Either side may send it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     /// The attempt.

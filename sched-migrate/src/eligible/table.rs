@@ -352,9 +352,6 @@ reasons! {
         BoundMapping: Move "has a NUMA memory policy (mbind) that selects some of this machine's \
             NUMA nodes, or has mode flags."
             "Turn off the program's NUMA option, such as Java's -XX:+UseNUMA.";
-        PolicyOlderNode: Move "has a NUMA memory policy, and a node that may have to restore it \
-            runs an older release."
-            "Upgrade Holon on all nodes.";
     }
     R45 Controls "controls"
     "The process is monitored by perf, or has CPU or system call controls that do not move." {

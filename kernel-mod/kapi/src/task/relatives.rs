@@ -142,8 +142,8 @@ impl Task {
         unsafe { raw::kpi_task_is_orphan(self.as_raw()) }
     }
 
-    /// Whether a descendant's PID is its own group, or the group or session of a process outside
-    /// its tree.
+    /// Whether a descendant's PID is this task's group, or the group or session of a process
+    /// outside its tree.
     pub fn has_outside_followers(&self) -> bool {
         // SAFETY: a live task.
         unsafe { raw::kpi_task_has_outside_followers(self.as_raw()) }

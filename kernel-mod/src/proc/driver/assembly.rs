@@ -272,7 +272,7 @@ fn add_incoming(
         return Err(Failure::BadImage);
     }
     check::kernel(&manifests)?;
-    cpu::admit(Some(from), &manifests)?;
+    cpu::admit(&manifests)?;
     let into = match net::own_slot() {
         Some(own) if own == offer.origin => Arrival::Home,
         _ => Arrival::Guest,

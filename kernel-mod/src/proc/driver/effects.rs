@@ -6,7 +6,7 @@ use alloc::sync::Arc;
 
 use kapi::{task::relatives::ReservedPids, Errno, Result};
 use netproto::{msg::migrate::ImageKind, AttemptId, Epoch, GlobalPid, Slot};
-use sched_migrate::{effect::Report, Effect, Failure, Message, Work};
+use sched_migrate::{effect::Report, Effect, Failure, Work};
 
 use super::{forget_resident, notify, target};
 use crate::{
@@ -52,7 +52,6 @@ pub(crate) fn perform_all(proc: &'static Runtime) {
 fn perform(proc: &'static Runtime, effect: Effect) {
     log::debug!("{effect:?}");
     match effect {
-        Effect::Send { to, message: Message::Progress(_) } if !knows_progress(to) => {}
         Effect::Send { to, message } => {
             let encoded = message.encode();
             runtime::send(to, encoded.kind, encoded.payload());
@@ -94,11 +93,6 @@ fn perform(proc: &'static Runtime, effect: Effect) {
         Effect::KillBody { process, slot, epoch } => signals::pass_on_kill(process, 0, slot, epoch),
         Effect::Report(outcome) => report(proc, &outcome),
     }
-}
-
-#[inline(never)]
-fn knows_progress(peer: Slot) -> bool {
-    runtime::rpc::lowest_version(Some(peer)) >= netproto::release::PROGRESS
 }
 
 fn outgoing(proc: &Runtime, process: GlobalPid) -> Option<Arc<Outgoing>> {

@@ -5,9 +5,8 @@ use alloc::{boxed::Box, vec::Vec};
 use core::sync::atomic::Ordering;
 
 use ckpt::{
-    limits::IMAGE_LEN_MAX,
     object::{
-        pagemap::{Pagemap, LONG_VERSION},
+        pagemap::Pagemap,
         subject::{ImageKind as SubjectKind, Subject, TerminalRole, ANY_KERNEL},
     },
     Body, EncodeError,
@@ -64,11 +63,8 @@ fn subject(
     // The surrogate keeps its user, even if the body has changed its own.
     let record = job::lock()?[&RECORDS].get(outgoing.process).cloned();
     let body = record.filter(|record| record.role() == Role::Body);
-    let (xfeatures, cpu) = cpu::dump(
-        outgoing.process.job,
-        (plan.origin, plan.target),
-        outgoing.saved_exec.as_deref(),
-    )?;
+    let (xfeatures, cpu) =
+        cpu::dump(outgoing.process.job, plan.target, outgoing.saved_exec.as_deref())?;
     let parent = match outgoing.task.parent() {
         Ok(parent) => parent.pid_in(&job::lock()?.jobs.get(outgoing.process.job)?.ns),
         Err(_) => 0,
@@ -140,21 +136,9 @@ pub(crate) fn manifests(
         .iter()
         .try_for_each(|it| append(&mut bytes, it.encode()))
         .map_err(dump_failure)?;
-    check_size(plan.target, &out, bytes.len())?;
-    out.manifests.iter().try_for_each(|it| cpu::check_target(plan.target, it))?;
     // From here on, its references are released however the attempt ends.
     *outgoing.dump.lock() = Some(out);
     Ok(bytes)
-}
-
-/// Refuses manifests with more runs of pages than the target's release can read.
-fn check_size(target: Slot, out: &Dump, len: usize) -> core::result::Result<(), Failure> {
-    let mut memories = out.manifests.iter().filter_map(|it| it.memory());
-    let is_long = len > IMAGE_LEN_MAX || memories.any(|it| it.pagemap.is_long());
-    match is_long && net::peer(target).is_some_and(|it| it.1.module_version < LONG_VERSION) {
-        true => Err(Failure::Version),
-        false => Ok(()),
-    }
 }
 
 /// Takes the freeze image that [`frozen::compare`] has built, and starts to serve the memory.

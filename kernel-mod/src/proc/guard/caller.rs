@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use ckpt::{
     limits::{FDS_MAX, MEMBERS_MAX, THREADS_MAX},
-    object::memory_policy::{MemoryPolicies, Policy},
+    object::memory_policy::Policy,
 };
 use kapi::{
     fd::file_ref::FileRef,
@@ -55,11 +55,11 @@ impl Caller for Guest<'_> {
 
     fn can_return_with_policy(&self, mode: u32, nodes: u64) -> bool {
         Policy::portable(mode, nodes, memory_policy::allowed_nodes()).is_some()
-            && home_has_version(MemoryPolicies::CLUSTER_VERSION)
     }
 
     fn can_bind_to(&self, cpus: &[u8]) -> bool {
         /// The first cluster version whose homes take back a thread that is bound to other CPUs.
+        /// Only for cluster version 10.
         const UNBINDS: u32 = 11;
         kapi::task::current::has_cpus(cpus) && home_has_version(UNBINDS)
     }

@@ -39,7 +39,7 @@ pub(crate) fn check(
     } else {
         locks::check(tree, member, obstacles);
     }
-    memory_policy::check(tree, member, obstacles);
+    memory_policy::check(member, obstacles);
     seccomp::check(tree, member, obstacles);
     job_control::check(tree, member, obstacles);
     if tree.is_relocation {

@@ -22,9 +22,6 @@ use crate::proc::types::{
     tree::{Member, ProcessTree},
 };
 
-/// The first cluster version that restores a lock which only a mapping keeps.
-const MAPPED_VERSION: u32 = 10;
-
 /// Adds a blocker for each lock that cannot be taken again, and for each file through which the
 /// process cooperates with one outside its job.
 #[inline(never)]
@@ -35,11 +32,6 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
         let fact = match () {
             () if locks.has(Locks::LEASE) => Fact::FileLease,
             () if !copied::applies_to(tree, file) => Fact::HomeLock,
-            () if tree.reader_version < MAPPED_VERSION
-                && tree.open_files.mapped_id(file).is_some() =>
-            {
-                Fact::MappedFileLock
-            }
             () if tree.is_frozen && !tree.sharing.is_private(file) => Fact::HomeContested,
             () => continue,
         };

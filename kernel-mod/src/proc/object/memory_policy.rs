@@ -13,10 +13,7 @@ use kapi::{
 use netproto::Pid;
 use sched_migrate::eligible::{Fact, Object};
 
-use crate::proc::types::{
-    outcome::Obstacles,
-    tree::{Member, ProcessTree},
-};
+use crate::proc::types::{outcome::Obstacles, tree::Member};
 
 fn portable(seen: &MemoryPolicy) -> Option<Policy> {
     Policy::portable(seen.mode, seen.nodes, seen.allowed).filter(|_| seen.has_home_node == 0)
@@ -35,7 +32,7 @@ fn mappings(member: &Member) -> impl Iterator<Item = (u32, &Mapping)> {
 
 /// Adds a blocker if a policy of a process cannot move.
 #[inline(never)]
-pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacles) {
+pub(crate) fn check(member: &Member, obstacles: &mut Obstacles) {
     let of_threads = threads(member).map(|(id, seen)| {
         let is_main = id == member.process.pid;
         (seen, Fact::Bound, if is_main { Object::Process } else { Object::Thread(id.0) })
@@ -45,8 +42,6 @@ pub(crate) fn check(tree: &ProcessTree, member: &Member, obstacles: &mut Obstacl
     for (seen, fact, object) in of_threads.chain(of_mappings) {
         if portable(&seen).is_none() {
             obstacles.add(fact.about(object));
-        } else if tree.reader_version < MemoryPolicies::CLUSTER_VERSION {
-            obstacles.add(Fact::PolicyOlderNode.about(object));
         }
     }
 }

@@ -23,13 +23,12 @@ use kapi::{
     Errno, Mutex, Result, SpinLock, WaitQueue,
 };
 use netproto::{AttemptId, Epoch, GlobalPid, Slot};
-use sched_migrate::{effect::Arrival, failure::POOL_FULL_VERSION, table::Table, Failure};
+use sched_migrate::{effect::Arrival, table::Table, Failure};
 
 pub(crate) use self::member::Member;
 use super::checkpoint::Checkpoint;
 use crate::{
     job::{self, list::Relocation, Tables},
-    net,
     pager::pool,
     proc::{
         object::{
@@ -48,14 +47,13 @@ use crate::{
 /// The restores in progress.
 pub(crate) static INCOMING: Keyed<Table<AttemptId, Arc<Incoming>>> = Keyed::new(Table::new());
 
-/// Names the failures of a restore that has run out of room, as far as its source knows them.
-fn map_out_of_memory(failure: Failure, source: Slot) -> Failure {
+/// Names the failures of a restore that has run out of room.
+fn map_out_of_memory(failure: Failure) -> Failure {
     let Failure::Helper { errno, .. } = failure else { return failure };
     let is = |other: Errno| -i32::from(errno) == other.code();
-    let is_known = || net::peer(source).is_some_and(|it| it.1.module_version >= POOL_FULL_VERSION);
     match () {
-        () if is(pool::FULL) && is_known() => Failure::PoolFull,
-        () if is(pool::FULL) || is(Errno::ENOMEM) => Failure::Full,
+        () if is(pool::FULL) => Failure::PoolFull,
+        () if is(Errno::ENOMEM) => Failure::Full,
         () => failure,
     }
 }
@@ -258,7 +256,7 @@ impl Incoming {
 
     pub(crate) fn report(&self, outcome: core::result::Result<StepResult, Failure>) {
         if let Ok(proc) = runtime::get() {
-            let outcome = outcome.map_err(|failure| map_out_of_memory(failure, self.source));
+            let outcome = outcome.map_err(map_out_of_memory);
             proc.push(Input::Target(self.attempt, outcome));
         }
     }

@@ -12,7 +12,7 @@ pub enum Request {
     /// Cancels the reservation for a unit that will not come. Otherwise it expires.
     Release(ProcessId),
     /// Tells a home that one of its guests has exited and left a CPU free. It counts as the answer
-    /// to a probe. Release 0.2.0 rejects it, which is like a loss.
+    /// to a probe.
     Offer(Capacity),
 }
 

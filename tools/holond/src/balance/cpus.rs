@@ -22,7 +22,7 @@ impl Cpus {
         let found = cluster.state().jobs.get(job).map(|it| (it.home, it.cpu.clone()));
         let Some((home, needs)) = found else { return 0 };
         let of_job = cluster.node.device.as_ref().and_then(|it| it.cpu_of_job(job).ok());
-        self.barred_for(own, home, of_job.map_or(own, |it| Features::from_bits(it.relies)), &needs)
+        self.barred_for(home, of_job.map_or(own, |it| Features::from_bits(it.relies)), &needs)
     }
 
     /// Like [`Self::barred`], for running processes. These would also come straight back from a
@@ -44,12 +44,8 @@ impl Cpus {
         self.0.iter().find(|it| it.0 == slot).map(|it| it.1)
     }
 
-    fn barred_for(&self, own: Features, home: u32, relies: Features, needs: &CpuNeeds) -> u64 {
-        // The processes of a home that runs release 0.2.0 move only between equal CPUs.
-        let needs_equal = self.get(home).is_none();
-        let is_barred = |cpu: Features| {
-            needs.bars(cpu) || !relies.barred_from(cpu).is_empty() || needs_equal && cpu != own
-        };
+    fn barred_for(&self, home: u32, relies: Features, needs: &CpuNeeds) -> u64 {
+        let is_barred = |cpu: Features| needs.bars(cpu) || !relies.barred_from(cpu).is_empty();
         let barred = self.0.iter().filter(|it| it.0 != home && is_barred(it.1));
         barred.filter_map(|it| 1_u64.checked_shl(it.0)).sum()
     }
@@ -68,13 +64,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_barred_by_silent_features_by_traps_and_by_an_older_home() {
+    fn a_node_is_barred_by_silent_features_and_by_traps() {
         let own = Features::ABM | Features::AVX;
         let cpus = Cpus((0..).zip([own, Features::ABM, Features::AVX, Features::ALL]).collect());
         let trapped = CpuNeeds { uses: Features::AVX.bits(), ..CpuNeeds::default() };
-        assert_eq!(cpus.barred_for(own, 0, own, &CpuNeeds::default()), 0b0100);
-        assert_eq!(cpus.barred_for(own, 0, own, &trapped), 0b0110);
-        assert_eq!(cpus.barred_for(own, 1, own, &trapped), 0b0100, "the home never is");
-        assert_eq!(cpus.barred_for(own, 9, own, &CpuNeeds::default()), 0b1110);
+        assert_eq!(cpus.barred_for(0, own, &CpuNeeds::default()), 0b0100);
+        assert_eq!(cpus.barred_for(0, own, &trapped), 0b0110);
+        assert_eq!(cpus.barred_for(1, own, &trapped), 0b0100, "the home never is");
     }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// A disk counts as full if ordinary users have less than this left.
 const FREE_LEN_MIN: u64 = 16 << 20;
 
-/// Asks a node what is wrong there. Release 0.2.0 refuses it.
+/// Asks a node what is wrong there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GetCondition;
 request!(GetCondition => Condition);

@@ -27,7 +27,7 @@ pub(super) fn register(cluster: &Arc<Cluster>) {
         cluster.listener().cordon_changed();
         Ok(())
     });
-    handlers.add(cluster, |cluster, DownFor { slot, .. }, _| {
+    handlers.add(cluster, |cluster, DownFor { slot }, _| {
         Ok(cluster.down_for(slot).map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX)))
     });
     handlers.add(cluster, |cluster, GetJob { job }, _| {

@@ -1,5 +1,4 @@
-//! The requests about CPU features. Nodes of release 0.2.0 know none, and need none, because
-//! their jobs run only on equal CPUs.
+//! The requests about CPU features.
 
 use crate::cluster::record::cpu::CpuNeeds;
 use crate::cluster::Cluster;

@@ -13,7 +13,7 @@ use holon_api::rows::JobMoved;
 use serde::{Deserialize, Serialize};
 
 /// Asks a job's home to hand it over to the node in slot `to`. An ordinary job takes its files
-/// along, whereas release 0.2.0 displaces it.
+/// along.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MoveHome {
     pub(crate) job: u32,
@@ -129,7 +129,7 @@ pub(crate) struct GetHomeProgress {
 }
 request!(GetHomeProgress => Option<String>);
 
-/// Asks a job's home what it shares there with other jobs. Release 0.2.0 does not know this.
+/// Asks a job's home what it shares there with other jobs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GetSharing {
     pub(crate) job: u32,

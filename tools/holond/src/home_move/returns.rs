@@ -49,7 +49,7 @@ struct Return {
     reason: String,
 }
 
-/// Asks a temporary home which jobs keep failing to return. Release 0.2.0 does not know this.
+/// Asks a temporary home which jobs keep failing to return.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ListStuckJobs;
 request!(ListStuckJobs => Vec<u32>);

@@ -23,7 +23,7 @@ const ECHOES: usize = 3;
 /// Leaves room for the rest of a [`Description`] in a message of [`wire`].
 const ACCOUNTS_LEN_MAX: usize = 48 << 10;
 
-/// Asks a node for its [`Description`]. Release 0.2.0 refuses it.
+/// Asks a node for its [`Description`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Describe;
 request!(Describe => Description);

@@ -170,7 +170,7 @@ fn is_spread(it: &Transfers, job: u32) -> bool {
 }
 
 /// The inode numbers of the sockets that a job uses from other nodes, which have no descriptor
-/// here. A node that does not reply adds none; that of release 0.2.0 does not know the request.
+/// here. A node that does not reply adds none.
 pub(crate) fn used_elsewhere(it: &Transfers, job: u32) -> HashSet<u64> {
     if !is_spread(it, job) {
         return HashSet::new();

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::os::unix::fs::FileExt;
 
-/// The cluster version that has added [`DescribeReplica`].
+/// The cluster version that has added [`DescribeReplica`]. Only for cluster version 10.
 const VERSION: u32 = 11;
 
 #[derive(Debug, thiserror::Error)]

@@ -312,7 +312,7 @@ impl<'a> Frozen<'a> {
             Refusal::Blocked(_) => Errno::ESTALE,
             Refusal::Failed(errno) => errno,
         })?;
-        self.reaped.join(self.tree, (file, at), described).map(Some)
+        self.reaped.join((file, at), described).map(Some)
     }
 
     /// Describes a file by the ID of the home's open file.

@@ -30,6 +30,7 @@ use crate::{
 };
 
 /// The first cluster version that restores a job although its new home lacks one of the files.
+/// Only for cluster version 10.
 const ABSENT_VERSION: u32 = 11;
 
 const S_IFMT: u32 = 0o170_000;

@@ -20,9 +20,7 @@ use sched_migrate::eligible::Fact;
 
 use crate::proc::types::tree::ProcessTree;
 
-/// The first cluster version that can restore them.
-const FIRST_VERSION: u32 = 10;
-/// The first that replaces the addresses of the old home.
+/// The first version that replaces the addresses of the old home. Only for cluster version 10.
 const ADDRESSES_VERSION: u32 = 11;
 
 /// Whether [`blocker`] decides about the file.
@@ -48,7 +46,6 @@ fn is_privileged(tree: &ProcessTree) -> bool {
 pub(crate) fn blocker(tree: &ProcessTree, file: &FileRef) -> Option<Fact> {
     let is_users = |uid| tree.all.iter().all(|it| it.snapshot.outline.facts.euid == uid);
     Some(match () {
-        () if tree.reader_version < FIRST_VERSION => Fact::HomeSocketOlder,
         () if !file.is_movable_socket() || file.is_bound_to_device() => Fact::HomeSocketState,
         () if tree.is_used_outside(file) => Fact::HomeFile,
         () if !is_privileged(tree)

@@ -12,7 +12,7 @@ use kapi::{
 
 use super::{path, Holder};
 
-/// The first cluster version that opens such a file again.
+/// The first cluster version that opens such a file again. Only for cluster version 10.
 const FIRST_VERSION: u32 = 11;
 
 /// The process whose memory a path names.

@@ -12,10 +12,7 @@ use netproto::Pid;
 use sched_migrate::{eligible::Fact, table::Table};
 
 use super::{Holder, ObjectKind, Refusal};
-use crate::{
-    job,
-    proc::types::tree::{Member, ProcessTree},
-};
+use crate::{job, proc::types::tree::Member};
 
 const PID_FS_MAGIC: u64 = 0x5049_4446;
 /// `O_ACCMODE`, `O_APPEND`, `O_NONBLOCK` and `O_LARGEFILE`. The other flags change its meaning.
@@ -51,23 +48,15 @@ impl Described {
     /// both are pidfds of the same reaped process.
     pub(super) fn join(
         &mut self,
-        tree: &ProcessTree,
         (file, at): (&FileRef, Earlier),
         kind: FileKind,
     ) -> kapi::Result<FileKind> {
-        /// An older node creates a process for each pidfd.
-        const FIRST_VERSION: u32 = 10;
         let FileKind::ReapedPidFd(Reaped { flags, .. }) = kind else { return Ok(kind) };
         let number = file.info().ino;
-        match self.0.get(number).copied() {
-            Some(of) if tree.reader_version >= FIRST_VERSION => {
-                return Ok(FileKind::ReopenedPidFd(Reopened { of, flags }))
-            }
-            Some(_) => {}
-            None => {
-                self.0.insert(number, at)?;
-            }
+        if let Some(&of) = self.0.get(number) {
+            return Ok(FileKind::ReopenedPidFd(Reopened { of, flags }));
         }
+        self.0.insert(number, at)?;
         Ok(kind)
     }
 }

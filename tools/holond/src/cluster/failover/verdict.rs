@@ -13,7 +13,6 @@
 //! its processes would wait for pages that were freed.
 
 use crate::cluster::listener::DeathNotice;
-use crate::cluster::membership::Sets;
 use crate::cluster::Cluster;
 use crate::host::tasks;
 use crate::rpc::{request, CallError, QUERY_TIME};
@@ -27,9 +26,6 @@ use std::time::Duration;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DownFor {
     pub(crate) slot: u32,
-    /// Empty. Release 0.2.0 requires the field.
-    #[serde(default)]
-    sets: Sets,
 }
 request!(DownFor => Option<u64>);
 
@@ -107,7 +103,7 @@ fn lost_after(cluster: &Cluster) -> Duration {
 /// Holds the vote. Returns false if it has to be repeated.
 fn is_lost(cluster: &Arc<Cluster>, slot: u32) -> bool {
     let time = lost_after(cluster);
-    let request = DownFor { slot, sets: Sets::new() };
+    let request = DownFor { slot };
     let votes = cluster.call_each(&cluster.voters(), &request, QUERY_TIME);
     let votes = votes.iter().filter(|(_, reply)| has_missed(reply, time));
     let votes: Vec<u32> = votes.map(|(slot, _)| *slot).collect();

@@ -63,7 +63,7 @@ pub(crate) struct Machines {
 }
 
 impl Machines {
-    /// `None` for a node that runs release 0.2.0, or has never been seen.
+    /// `None` for a node that has never been seen.
     pub(crate) fn get(&self, slot: u32) -> Option<&Machine> {
         self.known.get(&slot)
     }

@@ -59,8 +59,7 @@ pub(crate) struct Chunk {
     pub(crate) next: Cursor,
     /// It reaches up to what was the end of the log when it was read.
     pub(crate) is_last: bool,
-    /// Set if the reader has missed output since its last request. A reader of release 0.2.0 sees
-    /// only the notice in `data`.
+    /// Set if the reader has missed output since its last request. `data` has a notice too.
     #[serde(default)]
     pub(crate) gap: Option<Gap>,
 }

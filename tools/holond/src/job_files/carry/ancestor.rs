@@ -18,7 +18,7 @@ use crate::job_files::copy::walk::Tree;
 use crate::job_files::digest::path_of;
 use crate::job_files::ordinary::plan::is_volatile;
 use crate::job_files::JobFiles;
-use crate::rpc::{request, CallError, ACTION_TIME};
+use crate::rpc::{request, ACTION_TIME};
 use anyhow::{ensure, Result};
 use holon_api::arg::Arg;
 use holon_filetree::Time;
@@ -79,11 +79,8 @@ pub(super) fn forward(it: &JobFiles, record: &JobRecord, index: usize, to: u32) 
         json => json?,
     };
     let request = SetAncestor { record: record.clone(), path: carried.path.clone() };
-    match it.cluster.call_with_blob(to, &request, &json, ACTION_TIME) {
-        // Release 0.2.0 does not know the request.
-        Err(CallError::Refused(_)) => {}
-        stored => ensure!(stored?, "{} cannot store its baseline", it.node.config.name(to)),
-    }
+    let is_stored = it.cluster.call_with_blob(to, &request, &json, ACTION_TIME)?;
+    ensure!(is_stored, "{} cannot store its baseline", it.node.config.name(to));
     if carried.node == Some(to) {
         // Another thread may have sent it too.
         let _ = holon_filetree::discard::remove_own(&file);

@@ -220,7 +220,6 @@ fn open(it: &JobFiles, request: OpenDirectory, from: u32) -> Result<Id> {
         Purpose::Fetch(path, user) => {
             Target::Fetch(Fetch::open(&it.node, &record, path_of(path), user)?.into())
         }
-        // Release 0.2.0 tries this.
         Purpose::WriteBack if record.has_lost_copies() && !is_asked => {
             let why = "takes the files of a lost run only on request";
             bail!(Conflict(record.carried[index].path().into(), why.into()));

@@ -140,7 +140,7 @@ fn deliver(
     if is_kept {
         it.cluster.call(to, &TakeResults(record.clone(), index), ACTION_TIME)?;
     } else {
-        // Release 0.2.0 does not know the request.
+        // The results have arrived, even if their report does not.
         let changes = it.cluster.call(to, &GetChanges(record.clone(), index), ACTION_TIME);
         let changes = changes.ok().flatten();
         update(it, record, index, |it| {

@@ -54,7 +54,7 @@ fn written_by_guests(it: &JobFiles, home: u32, except: &[u32]) -> Vec<Arg> {
 }
 
 /// The files of this node that other jobs are writing from other nodes. No process has them open
-/// here. A node that does not reply adds none; that of release 0.2.0 does not know the request.
+/// here. A node that does not reply adds none.
 pub(crate) fn written_elsewhere(it: &JobFiles, job: &Candidate) -> Vec<PathBuf> {
     let (except, companions) = (job.record.job, job.companions.iter().map(|it| it.record.job));
     let request = ListWrittenFiles { except, companions: companions.collect() };

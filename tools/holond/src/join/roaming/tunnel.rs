@@ -129,7 +129,6 @@ impl Tunnel {
         let peers: Vec<u32> = cluster.state().synced.iter().copied().collect();
         self.questions += 1;
         let Some(turn) = self.questions.checked_rem(peers.len()) else { return Ok(()) };
-        // Release 0.2.0 replies with an error.
         let seen = cluster.call(peers[turn], &SeenAt { slot: config.own }, QUERY_TIME);
         let Some(seen) = seen.ok().flatten().filter(|it| here.has(it.ip())) else { return Ok(()) };
         if !here.has(config.own_node().outer.ip()) {
