@@ -121,7 +121,8 @@ impl Journal {
     fn read(&mut self) -> io::Result<()> {
         let path = self.dir.join(FILE);
         let bytes = fs::read(&path)?;
-        let lines: Vec<_> = bytes.split_inclusive(|byte| *byte == b'\n').map(verified).collect();
+        let lines: Vec<_> =
+            bytes.split_inclusive(|byte| *byte == b'\n').map(verified_json).collect();
         let intact = lines.iter().take_while(|line| line.is_some()).count();
         // The first line is never incomplete, because it is synced before the file gets its name.
         if intact == 0 || lines[intact..].iter().any(Option::is_some) {
@@ -162,7 +163,7 @@ impl Journal {
             }
         }
         let mut file = self.file.take().ok_or(ErrorKind::NotFound)?;
-        file.write_all(&line(&records)?).map_err(|error| self.failed(&error))?;
+        file.write_all(&journal_line(&records)?).map_err(|error| self.failed(&error))?;
         file.sync_data().map_err(|error| self.failed(&error))?;
         self.file = Some(file);
         self.content.apply(records);
@@ -179,7 +180,7 @@ impl Journal {
 
     /// Notes the last committed entry, without a sync: a node that forgets it learns it again.
     pub(crate) fn set_committed(&mut self, at: Option<Position>) -> io::Result<()> {
-        let (path, line) = (self.dir.join(COMMITTED), line(&[Record::Committed(at)])?);
+        let (path, line) = (self.dir.join(COMMITTED), journal_line(&[Record::Committed(at)])?);
         // Truncating it would make ext4 write it out at once.
         let file = File::options().write(true).create(true).truncate(false).open(path);
         let _ = file.and_then(|mut file| file.write_all(&line));
@@ -189,7 +190,7 @@ impl Journal {
 
     fn read_committed(&self) -> Option<Position> {
         let bytes = fs::read(self.dir.join(COMMITTED)).ok()?;
-        let json = verified(bytes.split_inclusive(|byte| *byte == b'\n').next()?)?;
+        let json = verified_json(bytes.split_inclusive(|byte| *byte == b'\n').next()?)?;
         let [Record::Committed(at)]: [Record; 1] = serde_json::from_slice(json).ok()? else {
             return None;
         };
@@ -235,7 +236,8 @@ impl Journal {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
             File::open(self.dir.join(".."))?.sync_all()?;
         }
-        let (mut file, line) = (File::create(self.dir.join(DRAFT))?, line(&content.records())?);
+        let (mut file, line) =
+            (File::create(self.dir.join(DRAFT))?, journal_line(&content.records())?);
         file.write_all(&line)?;
         match preallocate(&file, line.len() as u64, RESERVE_LEN) {
             // A file that works is not given up for one without a reserve.
@@ -267,13 +269,14 @@ fn checksum(json: &[u8]) -> String {
     format!("{:016x} ", xxh3_64(json))
 }
 
-fn line(records: &[Record]) -> io::Result<Vec<u8>> {
-    let json = serde_json::to_vec(records)?;
+/// A value as a line of a journal.
+pub fn journal_line(value: &impl Serialize) -> io::Result<Vec<u8>> {
+    let json = serde_json::to_vec(value)?;
     Ok([checksum(&json).as_bytes(), &json, b"\n"].concat())
 }
 
 /// The JSON of a complete line with the right checksum.
-fn verified(line: &[u8]) -> Option<&[u8]> {
+pub fn verified_json(line: &[u8]) -> Option<&[u8]> {
     let (sum, json) = line.strip_suffix(b"\n")?.split_at_checked(17)?;
     (sum == checksum(json).as_bytes()).then_some(json)
 }

@@ -24,5 +24,5 @@ mod wire;
 
 pub use client::Log;
 pub use force::request_force;
-pub use journal::preallocate;
+pub use journal::{journal_line, preallocate, verified_json};
 pub use types::{Error, Identity, LogName, Machine, Network, NodeId, Options, Slots, Status};

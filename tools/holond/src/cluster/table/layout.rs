@@ -9,10 +9,8 @@
 //! BLANK BLANK BLANK …]          the room for further lines
 //! ```
 //!
-//! Release 0.2.0 reads the array and keeps the newest record of each job. That is why all framing
-//! consists of white space. Compact JSON contains no tab, carriage return or newline, so a record
-//! cannot imitate it. That release takes a partly written line for damage, but the first write
-//! after a start replaces the file.
+//! All framing consists of white space, so that any JSON tool can read the file. Compact JSON
+//! contains no tab, carriage return or newline, so a record cannot imitate it.
 //!
 //! A disk writes each sector entirely or not at all, in any order. An unfinished write is therefore
 //! the last line, and has a sector that is still blank. Any other invalid line is damage.

@@ -1,6 +1,8 @@
-//! Keeps the history of one job in a file, to which each change appends a line of JSON.
+//! Keeps the history of one job in a file, to which each change appends a line in the format
+//! of the log's journal.
 
 use super::history::{History, Line};
+use holon_raft::{journal_line, verified_json};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -22,8 +24,7 @@ pub(super) struct Journal {
 fn encode(lines: impl Iterator<Item = Line>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     for line in lines {
-        serde_json::to_writer(&mut bytes, &line)?;
-        bytes.push(b'\n');
+        bytes.extend(journal_line(&line)?);
     }
     Ok(bytes)
 }
@@ -38,7 +39,9 @@ impl Journal {
     pub(super) fn load(directory: &Path, job: u32) -> Self {
         let mut this = Self::new(directory, job, History::default());
         let bytes = fs::read(this.path()).unwrap_or_default();
-        let lines = bytes.split(|byte| *byte == b'\n');
+        // Release 0.3.0 has written no checksums. A line with a wrong one is not JSON.
+        let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+        let lines = lines.map(|line| verified_json(line).unwrap_or(line));
         for line in lines.map_while(|line| serde_json::from_slice(line).ok()) {
             this.history.apply(line);
         }

@@ -210,3 +210,18 @@ fn the_released_record_is_read() {
         assert!(loaded.used().contains_key(Path::new("/w/job")));
     });
 }
+
+#[test]
+fn a_damaged_line_is_not_believed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut journal = Journal::new(dir.path(), 7, history());
+    journal.write();
+    let line = journal.history.note(((1, 1, 1), Path::new("/w/job")), true, 11);
+    journal.push(line);
+    journal.write();
+    let count = || Journal::load(dir.path(), 7).history.used().len();
+    assert_eq!(count(), 1);
+    let text = fs::read_to_string(journal.path()).expect("written");
+    fs::write(journal.path(), text.replace("/w/job", "/w/jog")).expect("damaged");
+    assert_eq!(count(), 0);
+}
