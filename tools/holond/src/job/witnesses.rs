@@ -9,7 +9,6 @@ pub(super) mod table;
 use super::carried::{self, Place};
 use super::stdio::fd_store;
 use super::Jobs;
-use crate::cluster::record::carried::Carried;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::host::{rights, tasks};
 use anyhow::Result;
@@ -101,21 +100,34 @@ pub(crate) fn sync_all(jobs: &Jobs, record: &JobRecord) -> Result<()> {
     witnesses.iter().map(sync).fold(None, Option::or).map_or(Ok(()), Err)
 }
 
-/// Whether a run was lost in an original here, which is synced when the next run's baseline is
-/// taken. Only a descriptor of the lost run is certain to report its write errors then.
-fn awaits_sync(jobs: &Jobs, record: &JobRecord) -> bool {
-    let is_unsettled = |it: &Carried| {
-        let place = Place::at(&jobs.node, record, it.path());
-        it.node == Some(jobs.node.own())
-            && (place.ancestor().exists() || !place.baseline().exists())
-    };
-    !record.checkpoints.is_unused()
-        && (record.state() != JobState::Ended || record.has_copies())
-        && record.carried.iter().any(is_unsettled)
+/// Drops the descriptors of a run that is no longer here. If it was lost, a restore compares its
+/// files with a checkpoint, and only these descriptors are certain to report its write errors.
+fn release(jobs: &Arc<Jobs>, record: JobRecord) {
+    let job = record.job;
+    if record.checkpoints.is_unused() || record.state() == JobState::Ended && !record.has_copies() {
+        return jobs.witnesses.forget(job);
+    }
+    let Some(held) = jobs.witnesses.begin_release(job) else { return };
+    let jobs = jobs.clone();
+    // The disk may hang.
+    tasks::spawn(move || {
+        let sync = |(device, it): (&Device, &Arc<Witness>)| {
+            jobs.witnesses.sync_with(job, *device, it).err()
+        };
+        let note = |error: anyhow::Error| {
+            log::warn!("cannot sync the files of a lost run of job {job}: {error:#}");
+            Place::at(&jobs.node, &record, "/".as_ref()).note_unsynced()
+        };
+        match held.iter().map(sync).fold(None, Option::or).map_or(Ok(()), note) {
+            Ok(()) => jobs.witnesses.end_release(job),
+            // The descriptors stay, and remember the failure.
+            Err(error) => log::warn!("job {job}: {error:#}"),
+        }
+    });
 }
 
 /// Follows the jobs to further disks, and drops the descriptors of those that are gone.
-pub(crate) fn tick(jobs: &Jobs) {
+pub(crate) fn tick(jobs: &Arc<Jobs>) {
     let (this, own) = (&jobs.witnesses, jobs.node.own());
     let numbers: BTreeSet<u32> = this.0.lock().keys().copied().collect();
     // A job that depends on its client has none until its first checkpoint.
@@ -127,11 +139,7 @@ pub(crate) fn tick(jobs: &Jobs) {
         let is_here = |it: &JobRecord| it.home == own || it.moving_to == Some(own);
         match jobs.cluster.job(job) {
             None => this.forget(job),
-            Some(record) if !is_here(&record) || record.state().is_over() => {
-                if !awaits_sync(jobs, &record) {
-                    this.forget(job);
-                }
-            }
+            Some(record) if !is_here(&record) || record.state().is_over() => release(jobs, record),
             Some(record) if record.uses_home_disk() && !record.checkpoints.is_unused() => {
                 let held = this.held(job);
                 let mut others = all.iter().filter(|it| it.is_disk).collect::<Vec<_>>();

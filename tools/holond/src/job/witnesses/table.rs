@@ -69,6 +69,8 @@ pub(super) struct Held {
     stored: BTreeSet<Device>,
     /// The errors that the sync of another job has taken while this one had no descriptor there.
     missed: BTreeMap<Device, String>,
+    /// Set from the last sync of a lost run until another run begins.
+    is_releasing: bool,
 }
 
 /// The descriptors of the jobs whose home this node is.
@@ -110,7 +112,7 @@ impl Witnesses {
             Some(carried) => carried.iter().filter_map(open).collect(),
             None => ["/", &record.account.home].into_iter().filter_map(disk).collect(),
         };
-        self.0.lock().entry(record.job).or_default();
+        self.0.lock().entry(record.job).or_default().is_releasing = false;
         for error in files.into_iter().filter_map(|it| self.hold(record.job, &all, it).err()) {
             log::warn!("job {}: {error:#}", record.job);
         }
@@ -137,8 +139,26 @@ impl Witnesses {
 
     /// Drops a job's descriptors, and with them the errors that they have seen.
     pub(crate) fn forget(&self, job: u32) {
-        let held = self.0.lock().remove(&job);
+        self.forget_if(job, |_| true);
+    }
+
+    fn forget_if(&self, job: u32, is_due: impl Fn(&Held) -> bool) {
+        let mut jobs = self.0.lock();
+        let held = jobs.get(&job).is_some_and(is_due).then(|| jobs.remove(&job)).flatten();
+        drop(jobs);
         held.iter().flat_map(|it| &it.stored).for_each(|it| fd_store::forget_witness(job, *it));
+    }
+
+    /// Returns a job's descriptors for their last sync, unless that has begun already.
+    pub(super) fn begin_release(&self, job: u32) -> Option<BTreeMap<Device, Arc<Witness>>> {
+        let mut jobs = self.0.lock();
+        let held = jobs.get_mut(&job)?;
+        (!std::mem::replace(&mut held.is_releasing, true)).then(|| held.witnesses.clone())
+    }
+
+    /// Drops them, unless another run has begun here meanwhile.
+    pub(super) fn end_release(&self, job: u32) {
+        self.forget_if(job, |it| it.is_releasing);
     }
 
     /// Takes over the descriptors of an earlier daemon.

@@ -96,7 +96,7 @@ impl Sides<'_> {
         Ok(merged)
     }
 
-    /// A hard link that a lost run may have made keeps its file if the first name of that is
+    /// A hard link that a lost run may have made keeps its file if that file's first name is
     /// replaced or removed.
     fn detach_leftover_links(&self, merged: &mut Merged) {
         // For each file that has lost its first name, the name that is now the first.

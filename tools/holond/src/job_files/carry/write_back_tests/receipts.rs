@@ -190,9 +190,20 @@ fn a_write_error_of_a_lost_run_is_not_missed() {
         bench.begin_in_original();
         bench.while_full(|| drop(sh(&bench.original, WRITE)));
         let reader = bench.checkpoint(|_| ());
-        bench.hear(|it| it.forge().state = JobState::Lost);
+        // An ordinary job has no directories before its restore.
+        let carried = bench.record().carried;
+        bench.hear(|it| {
+            it.forge().state = JobState::Lost;
+            it.carried.clear();
+        });
+        IS_INLINE.set(true);
         witnesses::tick(&bench.it.jobs);
-        bench.hear(|it| it.forge().state = JobState::Running);
+        IS_INLINE.set(false);
+        assert!(bench.it.jobs.witnesses.descriptors().is_empty());
+        bench.hear(|it| {
+            it.forge().state = JobState::Running;
+            it.carried = carried;
+        });
         // This gives the job a copy.
         sh(&bench.original, "echo 1 >doubtful");
         assert!(bench.roll_back(&reader, None));
