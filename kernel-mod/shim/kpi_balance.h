@@ -102,13 +102,13 @@ s64 kapi_syscall_deferred(void *data, bool runs);
 
 struct kpi_syscall_watch {
 	u32 hold; /* when the call must not run */
-	u32 id; /* of the task that decides this */
+	u32 id; /* the task that hold refers to */
 	u32 argument; /* the first or second, which names the task */
 	s32 result; /* after which one that has run is looked at */
 };
 
 struct kpi_syscall_repeat {
-	u32 argument, value; /* the first or second, and what the call is given there */
+	u32 argument, value; /* the index (0 or 1) of an argument, and its new value */
 };
 
 /* The PID whose directory in /proc this is. 0 if it is none, or is older than the optional task. */

@@ -26,9 +26,9 @@ pub enum Need {
     Id(Membership, u32),
     /// The process or thread with this ID.
     Task(u32),
-    /// The same, unless a surrogate stands for it.
+    /// For `pidfd_open`, the process with this ID, unless it has a surrogate here.
     Descendant(u32),
-    /// For `kcmp`, two of them.
+    /// For `kcmp`, the two tasks with these IDs.
     Tasks(u32, u32),
     /// For `capget`, the task whose ID follows the version in the header at this address.
     TaskInHeader(u64),

@@ -23,6 +23,11 @@ pub use crate::raw::kpi_ring_request as RingRequest;
 pub use crate::raw::kpi_syscall as Syscall;
 /// When [`Hook::missed`] is to see a call.
 pub use crate::raw::kpi_syscall_watch as Watch;
+pub use crate::raw::{
+    KPI_HOLD_ALWAYS as HOLD_ALWAYS, KPI_HOLD_FOR_OTHER as HOLD_FOR_OTHER,
+    KPI_HOLD_FOR_PROXY as HOLD_FOR_PROXY, KPI_HOLD_FOR_STAND_IN as HOLD_FOR_STAND_IN,
+    KPI_HOLD_NEVER as HOLD_NEVER, KPI_PROXY_SAVED_GID as PROXY_SAVED_GID,
+};
 
 /// What becomes of a watched call.
 pub enum Missed {
@@ -34,11 +39,6 @@ pub enum Missed {
     /// Likewise, with this value as its first (0) or second (1) argument.
     RepeatWith(u32, u32),
 }
-pub use crate::raw::{
-    KPI_HOLD_ALWAYS as HOLD_ALWAYS, KPI_HOLD_FOR_OTHER as HOLD_FOR_OTHER,
-    KPI_HOLD_FOR_PROXY as HOLD_FOR_PROXY, KPI_HOLD_FOR_STAND_IN as HOLD_FOR_STAND_IN,
-    KPI_HOLD_NEVER as HOLD_NEVER, KPI_PROXY_SAVED_GID as PROXY_SAVED_GID,
-};
 
 /// What happens to a call.
 pub enum Action {

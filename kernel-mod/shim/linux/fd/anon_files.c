@@ -252,7 +252,7 @@ static u32 count_pidfds_below(struct task_struct *root)
 
 struct pidfd_search {
 	struct task_struct *root;
-	bool is_outside; /* the process whose descriptors are looked at */
+	bool is_outside; /* whether the process being scanned is in the job, but not the tree */
 	u32 count, count_max;
 	const struct file **seen; /* only compared */
 };

@@ -72,7 +72,7 @@ static struct kprobe missed_probes[] = {
 	 */
 	{ .symbol_name = "posix_cpu_clock_get" },
 };
-/* Those that this kernel has. Only the work item changes them. */
+/* The probes that are registered. Only the work item changes them. */
 static struct kprobe *missed_registered[ARRAY_SIZE(missed_probes)];
 static unsigned int missed_count;
 
@@ -92,7 +92,7 @@ struct missed_call {
 	struct callback_head work;
 	unsigned long *held, argument; /* the register that was replaced, and its value */
 	long result;
-	bool has_passed; /* so that only the register has to be restored */
+	bool has_passed; /* it is a repeat, so only its register has to be restored */
 };
 
 static u64 *missed_slot(void)
@@ -100,7 +100,7 @@ static u64 *missed_slot(void)
 	return &missed_passes[hash_ptr(current, MISSED_PASS_BITS)];
 }
 
-/* A signal handler may make the same call with other arguments first. */
+/* A signal handler may make the same call with other arguments first. The hash is never 0. */
 static u32 missed_hash(const struct kpi_syscall *call)
 {
 	return jhash2((const u32 *)call->args, 4, call->number << 22 | current->pid) >> 1 | 1;
@@ -158,7 +158,7 @@ static bool missed_holds(u32 hold, pid_t id)
 	       (hold == KPI_HOLD_FOR_STAND_IN && holon_exit_is_watched(task));
 }
 
-/* Has missed_run() follow the current call. */
+/* Queues missed_run() for the return from the current call. */
 static struct missed_call *missed_follow(void)
 {
 	struct missed_call *call;

@@ -73,7 +73,7 @@ pub(super) fn files(top: &Path) -> Files {
     names(top).into_iter().map(|name| (name.clone(), content(&top.join(name)))).collect()
 }
 
-/// Each name with the inode, size and mtime of its file. Opening that could break a lease.
+/// Each name with the inode, size and mtime of its file. Reading a file could break a lease.
 fn states(top: &Path) -> BTreeSet<(PathBuf, [i64; 4])> {
     let state = |name: PathBuf| {
         let it = top.join(&name).metadata().ok()?;
