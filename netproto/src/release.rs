@@ -5,7 +5,7 @@
 pub const VERSION: u32 = 11;
 
 /// The first version that accepts [`crate::wire::DatagramKind::Pages`]. An older node can still
-/// connect, although no process moves there.
+/// connect and fetch the pages that it has stored here, so this check protects them.
 pub const PAGES: u32 = 10;
 
 /// The first version that restores the orphans of a tree in groups and sessions of their own.

@@ -17,7 +17,7 @@ use kapi::{
 use netproto::{
     lease::VoterSet,
     limits::SLOT_COUNT,
-    msg::eviction::{self, Eviction},
+    msg::eviction::Eviction,
     Class, JobId, Kind, PeerInfo, PeerState, Slot,
 };
 
@@ -122,10 +122,6 @@ fn lease(_file: &OpenFile, arg: u64) -> Result<u64> {
 fn evict(_file: &OpenFile, arg: u64) -> Result<u64> {
     let request: uapi::Evict = read_arg(arg)?;
     let slot = slot_of(request.slot)?;
-    let (_, info, _) = net::peer(slot).ok_or(Errno::ENOENT)?;
-    if info.module_version < eviction::VERSION {
-        return Err(Errno::EOPNOTSUPP);
-    }
     let payload = Eviction { token: request.token, job: JobId(request.job) }.encode();
     net::send(slot, Kind::EVICT.class(), Kind::EVICT, &[&payload]).map(|()| 0).map_err(errno_of)
 }

@@ -35,7 +35,7 @@ pub const PEER_REMOVE: u32 = iow::<u32>(0x08);
 pub const LEASE: u32 = iowr::<Lease>(0x09);
 /// Takes a [`JobFence`]. Fails with `ENOTCONN` before [`CONFIG`].
 pub const JOB_FENCE: u32 = iow::<JobFence>(0x0a);
-/// Takes an [`Evict`]. Fails with `EOPNOTSUPP` if the peer's release is too old.
+/// Takes an [`Evict`].
 pub const EVICT: u32 = iow::<Evict>(0x0b);
 /// Takes an [`Address`]. Fails with `EINVAL` in a tunnel, whose addresses never change.
 pub const SET_ADDRESS: u32 = iow::<Address>(0x0c);

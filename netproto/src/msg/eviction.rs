@@ -7,9 +7,6 @@ use super::{check_zero, exact};
 use crate::error::DecodeError;
 use crate::id::JobId;
 
-/// The first cluster version with these messages.
-pub const VERSION: u32 = 10;
-
 /// The payload of [`super::Kind::EVICT`], which [`super::Kind::EVICTED`] repeats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Eviction {
