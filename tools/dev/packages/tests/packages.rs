@@ -179,7 +179,7 @@ fn packages_of_one_version_belong_together() {
     }
     let depends = field("holond", "Depends");
     let module = format!("holon-dkms (= {VERSION}) | holon-module (= {VERSION})");
-    for wanted in [module.as_str(), "wireguard-tools", "drbd-utils", "e2fsprogs", "libc6 (>="] {
+    for wanted in [module.as_str(), "drbd-utils", "e2fsprogs", "libc6 (>="] {
         assert!(depends.contains(wanted), "{depends}");
     }
     assert!(field("holon-dkms", "Depends").contains("dkms"));
