@@ -87,8 +87,8 @@ pub struct CpuAnswer {
 pub struct CpuOfJob {
     /// Job number.
     pub job: u32,
-    /// Out: 1 if its processes here, or their ancestors, have run on another kind of CPU.
-    pub is_mixed: u32,
+    /// Zero.
+    pub reserved: u32,
     /// Out: as in [`CpuWait`].
     pub relies: u64,
     /// Out: as in [`CpuWait`].

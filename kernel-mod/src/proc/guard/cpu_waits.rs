@@ -237,7 +237,6 @@ pub(crate) fn answer(_file: &OpenFile, arg: u64) -> Result<u64> {
 pub(crate) fn of_job(_file: &OpenFile, arg: u64) -> Result<u64> {
     let mut call: uapi::CpuOfJob = read_arg(arg)?;
     let cpu = job::lock()?.jobs.get(JobId(call.job))?.cpu;
-    call.is_mixed = cpu.is_mixed().into();
     (call.relies, call.hidden) = (cpu.features(own()).bits(), cpu.hidden(own()).bits());
     uaccess::write(arg, &call).map(|()| 0)
 }

@@ -12,7 +12,6 @@ mod tests;
 use self::saved::Saved;
 use super::Checkpoints;
 use crate::cluster::record::files::Location;
-use crate::cluster::record::fit::SavedCpu;
 use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
@@ -28,6 +27,7 @@ use crate::kernel::Device;
 use crate::transfer::arrival;
 use crate::transfer::{ports, terminal};
 use anyhow::{ensure, Context, Result};
+use ckpt::cpu::Features;
 use holon_api::request::{Restart, RunSpec};
 use holon_api::{ApiError, Code, ProcessId};
 use holon_checkpoint_file::Reader;
@@ -107,7 +107,7 @@ pub(crate) fn check_run(
     it: &Checkpoints,
     reader: &Reader,
     record: &JobRecord,
-) -> Result<SavedCpu, ApiError> {
+) -> Result<Features, ApiError> {
     read_stored(it, reader, record).map(|saved| saved.processes.cpu())
 }
 

@@ -16,7 +16,6 @@ use crate::cluster::record::carried::Carried;
 use crate::cluster::record::checkpoints::{FileId, LogMark, Stored, Wanted};
 use crate::cluster::record::files::Location;
 use crate::cluster::record::fit::tests::set;
-use crate::cluster::record::fit::SavedCpu;
 use crate::cluster::record::life::Event;
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
@@ -103,7 +102,7 @@ impl Nodes {
             let (len, packets) = (bytes.len() as u64, PacketMark::default());
             let log = LogMark { len, ..LogMark::default() };
             let trees = self.trees.clone();
-            let cpu = SavedCpu { relies: set("abm aes"), is_mixed: false };
+            let cpu = set("abm aes");
             Ok(Saved {
                 commit,
                 pause_us: 1,

@@ -9,12 +9,12 @@ use super::processes::{Processes, RESERVE_DIVISOR};
 use super::saved::Saved;
 use crate::checkpoint::sections;
 use crate::checkpoint::Checkpoints;
-use crate::cluster::record::fit::SavedCpu;
 use crate::job_files::candidate::Candidate;
 use crate::job_files::software::needs::Located;
 use crate::job_files::Audience;
 use crate::kernel::save::Frozen;
 use anyhow::{ensure, Result};
+use ckpt::cpu::Features;
 use ckpt::stored::Images;
 use holon_checkpoint_file::Writer;
 use std::cell::Cell;
@@ -35,7 +35,7 @@ pub(crate) fn check(
     saving: &Candidate,
     audience: Audience,
     known: Option<Known<'_>>,
-) -> Result<SavedCpu> {
+) -> Result<Features> {
     let job = &saving.record;
     let encoded =
         known.as_ref().map(|it| [&it.frozen.manifests, &it.frozen.freeze_image].map(Vec::clone));

@@ -2,7 +2,6 @@
 
 use super::{limits, refused, rights};
 use crate::checkpoint::sections;
-use crate::cluster::record::fit::SavedCpu;
 use crate::cluster::record::log_path;
 use crate::host::clock::Clocks;
 use crate::host::seccomp;
@@ -104,12 +103,11 @@ impl Processes {
         Ok(rights::of(account, limits)?.confine(&mut self.images)?)
     }
 
-    /// What they ask of a CPU.
-    pub(super) fn cpu(&self) -> SavedCpu {
-        let is_mixed = self.images.manifests.iter().any(|it| it.subject.cpu.reliance.is_mixed());
+    /// The CPU features that they may rely on.
+    pub(super) fn cpu(&self) -> Features {
         let subjects = self.images.manifests.iter().map(|it| &it.subject);
         let each = subjects.map(|it| it.cpu.reliance.features(Features::from_bits(it.xfeatures)));
-        SavedCpu { relies: each.fold(Features::NONE, |all, it| all | it), is_mixed }
+        each.fold(Features::NONE, |all, it| all | it)
     }
 
     /// The private memory that they take once they are restored.

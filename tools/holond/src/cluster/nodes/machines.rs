@@ -97,8 +97,7 @@ pub(crate) fn needs(cluster: &Cluster, job: u32) -> Demand {
     let known = state.jobs.get(job).map(|record| record.cpu.clone()).unwrap_or_default();
     let (relies, own) =
         (in_module.map(|it| it.relies), state.machines.features(cluster.node.own()));
-    let is_mixed = in_module.is_some_and(|it| it.is_mixed != 0);
-    Demand { is_mixed, ..Demand::new(&known, relies, own) }
+    Demand::new(&known, relies, own)
 }
 
 type Stored = Vec<((u32, String), Machine)>;

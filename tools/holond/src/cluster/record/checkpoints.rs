@@ -138,7 +138,7 @@ pub(crate) struct Stored {
     /// those of the job's home then take its place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) relies: Option<u64>,
-    /// Whether they have met different CPUs, so that release 0.2.0 cannot restore it.
+    /// Release 0.3.0 sets this if they have met different CPUs. It is only passed on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_mixed: bool,
     /// The software that a restore needs. It is `None` for a checkpoint of a lender or of release
@@ -514,20 +514,6 @@ mod tests {
         let why = "node2 lacks the CPU feature rtm, which the job may use";
         assert_eq!(verdict(1, None), Some(Unprotected::Cpu(why.into())));
         assert_eq!([verdict(2, None), verdict(1, Some("aes"))], [None, None]);
-    }
-
-    #[test]
-    fn a_replica_on_an_older_release_does_not_protect_a_mixed_job() {
-        let cluster = crate::daemon::tests::daemon().cluster.clone();
-        crate::cluster::nodes::machines::tests::describe(&cluster, &["aes"]);
-        cluster.state().up.insert(1);
-        let is_suitable = |is_mixed| {
-            let mut job = record(7, 0);
-            job.checkpoints.last =
-                Some(Stored { holders: vec![0, 1], is_mixed, ..Stored::default() });
-            unsuitable_replica(&cluster.state(), &cluster.node.config, &job).is_none()
-        };
-        assert_eq!([false, true].map(is_suitable), [true, false]);
     }
 
     #[test]

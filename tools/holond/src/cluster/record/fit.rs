@@ -2,8 +2,7 @@
 //! started afresh detects its CPU, and runs on any.
 //!
 //! This only guides the choice of a node. The module on that node decides, because it also sees the
-//! registers. A CPU that is not known, which is that of release 0.2.0, is taken to be suitable
-//! unless the job is mixed.
+//! registers. A CPU that is not known yet is taken to be suitable.
 
 use super::checkpoints::Stored;
 use super::cpu::CpuNeeds;
@@ -24,20 +23,11 @@ pub(crate) struct Demand {
     pub(crate) exposed: Features,
     /// Those that a new home could neither hide nor reveal, so that they would wait there.
     pub(crate) unhidden: Features,
-    /// Whether they have met different CPUs. Release 0.2.0 cannot read their images then.
-    pub(crate) is_mixed: bool,
     /// The features of the node that they leave. Only the lack of these counts against another
     /// node: a job that has run on incomparable CPUs relies on more than any one has.
     pub(crate) present: Features,
     /// Whether they would be killed if they stayed, and had better wait for a feature.
     pub(crate) may_wait: bool,
-}
-
-/// What the processes in a checkpoint say about CPUs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SavedCpu {
-    pub(crate) relies: Features,
-    pub(crate) is_mixed: bool,
 }
 
 /// The features that a job would lose by going to a node.
@@ -48,8 +38,6 @@ pub(crate) struct Fit {
     used: Features,
     /// The node's further features, because of which it would wait there.
     unhidden: Features,
-    /// Whether the node's release refuses it.
-    is_too_old: bool,
     may_wait: bool,
     /// Whether its processes may leave the node again, even if it loses nothing.
     is_unsettled: bool,
@@ -68,15 +56,15 @@ impl Demand {
         let needs = Self::new(&job.cpu, stored.relies, home);
         // Any other job is restored as a portable one, to which its new home reveals features.
         let unhidden = job.disk_node().map(|_| needs.exposed & Features::SILENT);
-        Self { unhidden: unhidden.unwrap_or_default(), is_mixed: stored.is_mixed, ..needs }
+        Self { unhidden: unhidden.unwrap_or_default(), ..needs }
     }
 
     pub(crate) fn fit(self, cpu: Option<Features>) -> Fit {
-        let Some(cpu) = cpu else { return Fit { is_too_old: self.is_mixed, ..Fit::default() } };
+        let Some(cpu) = cpu else { return Fit::default() };
         let lacks = (self.relies & self.present) - cpu;
         let is_unsettled = !((self.used - cpu) | (self.exposed & cpu)).is_empty();
         let (used, unhidden) = (self.used & lacks, (self.unhidden & cpu) - self.relies);
-        Fit { lacks, used, unhidden, is_too_old: false, may_wait: self.may_wait, is_unsettled }
+        Fit { lacks, used, unhidden, may_wait: self.may_wait, is_unsettled }
     }
 
     /// Whether a CPU has a feature that they use, and that the node which they leave lacks.
@@ -106,7 +94,7 @@ impl Fit {
     }
 
     pub(crate) fn covers(self) -> bool {
-        self.lacks.is_empty() && self.unhidden.is_empty() && !self.is_too_old
+        self.lacks.is_empty() && self.unhidden.is_empty()
     }
 
     fn would_wait(self) -> bool {
@@ -115,7 +103,7 @@ impl Fit {
 
     /// Whether the node's module is certain to refuse the job.
     pub(crate) fn is_impossible(self) -> bool {
-        self.is_too_old || !(self.lacks & Features::SILENT).is_empty()
+        !(self.lacks & Features::SILENT).is_empty()
     }
 
     /// Whether the job must not go there, because it would be refused or come to a halt.
@@ -125,9 +113,6 @@ impl Fit {
 
     /// Says why the node with this name does not suit the job.
     pub(crate) fn describe(self, node: &str) -> String {
-        if self.is_too_old {
-            return format!("{node} has an older release, and the job has run on different CPUs");
-        }
         if !self.is_impossible() && !self.unhidden.is_empty() {
             let features = listed(self.unhidden);
             return format!("{node} cannot hide {features} from the job, which would wait there");
@@ -211,14 +196,6 @@ pub(crate) mod tests {
         assert!(newer.is_barred() && !newer.covers() && weak.rank() < newer.rank());
         assert!(newer.describe("b").starts_with("b cannot hide the CPU feature abm from the job"));
         assert!(!Demand { may_wait: true, ..job }.fit(Some(set("abm aes fma"))).is_barred());
-    }
-
-    #[test]
-    fn a_mixed_job_does_not_go_to_an_older_release() {
-        let job = Demand { is_mixed: true, may_wait: true, ..needs("", "aes", "aes") };
-        let (older, weak) = (job.fit(None), job.fit(Some(Features::NONE)));
-        assert!(older.is_barred() && !older.covers() && weak.rank() < older.rank());
-        assert!(older.describe("b").starts_with("b has an older release"));
     }
 
     #[test]

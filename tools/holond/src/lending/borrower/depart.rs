@@ -10,7 +10,6 @@ use crate::checkpoint::save::{self, Saved};
 use crate::cluster::nodes::machines;
 use crate::cluster::record::checkpoints::{FileId, Lent, Stored};
 use crate::cluster::record::fit::listed;
-use crate::cluster::record::fit::SavedCpu;
 use crate::cluster::record::life::Event;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
@@ -165,9 +164,9 @@ pub(super) fn adopt(
     let mut next = record.clone();
     next.checkpoints.last = Some(stored.clone());
     let checked = restore::check_run(&it.checkpoints, reader, &next);
-    let SavedCpu { relies, is_mixed } = checked.map_err(|error| anyhow!(error.why))?;
+    let relies = checked.map_err(|error| anyhow!(error.why))?;
     check_learned(it, record, relies)?;
-    let stored = Stored { relies: Some(relies.bits()), is_mixed, ..stored };
+    let stored = Stored { relies: Some(relies.bits()), ..stored };
     commit::adopt(&it.cluster, record, stored, progress).map(|_| files)
 }
 
