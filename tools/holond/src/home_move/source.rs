@@ -9,7 +9,6 @@ use crate::cluster::failover::takeover;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::table::store;
 use crate::job::inits;
-use crate::job::lifecycle::periodic;
 use crate::job::{absent, checks};
 use crate::job_files::blocked::{Blocked, Cause};
 use crate::job_files::candidate::Candidate;
@@ -285,8 +284,7 @@ impl Attempt<'_> {
         let (cluster, before) = (&self.it.cluster, &self.job.record);
         let is_same =
             |it: &JobRecord| (it.restarts(), it.state()) == (before.restarts(), before.state());
-        let both_fence = before.runs_again()
-            && (!before.survives_command() || periodic::all_know_survivors(&self.it.jobs));
+        let both_fence = before.runs_again();
         let mark = |record: &mut JobRecord| {
             if is_same(record) {
                 (record.moving_to, record.files) = (Some(self.to), before.files);

@@ -215,18 +215,13 @@ pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
     let describe = |record: &JobRecord| {
         let fault = doubt(&state, record.home).filter(|it| *it != Fault::Down)?;
         let (job, home) = (record.job, cluster.node.config.name(record.home));
-        let version = state.versions.get(&record.home).and_then(|it| it.parse::<u32>().ok());
-        let outlook = match version.is_some_and(|it| it < netproto::msg::eviction::VERSION) {
-            true => "that node's release keeps it there".into(),
-            false => format!("it moves after {patience} s if another node can start it"),
-        };
         let fix = match fault {
             Fault::Stalled(Stall::Disk) => "repair the disk",
             _ => "run `systemctl restart holond` there",
         };
         Some(format!(
-            "job {job} is not being checked on {home}: {fault}; {outlook}; {fix}, or power {home} \
-             off"
+            "job {job} is not being checked on {home}: {fault}; it moves after {patience} s if \
+             another node can start it; {fix}, or power {home} off"
         ))
     };
     services(&state).filter(|it| is_checked(it)).filter_map(describe).collect()

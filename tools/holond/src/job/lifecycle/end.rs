@@ -7,7 +7,7 @@ mod report;
 use super::restart::{self, Outcome};
 use super::run::{self, may_run_elsewhere};
 use super::status::{is_kill, status_code};
-use super::{exec, failure, fence, loss, lost_memory, oom, periodic};
+use super::{exec, failure, fence, loss, lost_memory, oom};
 use crate::cluster::failover::takeover;
 use crate::cluster::record::life::{Effect, Effects, Event, CURRENT_RUN, KILLED};
 use crate::cluster::record::{JobRecord, JobState};
@@ -124,7 +124,6 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
 fn has_survivors(jobs: &Jobs, job: u32) -> bool {
     jobs.cluster.job(job).is_some_and(|it| it.has_log && !it.checkpoints.is_unused())
         && run::is_wanted(jobs, job)
-        && periodic::all_know_survivors(jobs)
         && has_processes(jobs, job)
 }
 
