@@ -148,6 +148,7 @@ fn guest(image: &Image, shape: Shape, part: &Path, memory: Memory) -> Result<Gue
         node: 0,
         mem_mb: shape.mem_mb,
         cpus: shape.cpus,
+        may_share_thread: true,
         model: None,
         memory_nodes: 1,
         disk: part.join("disk.qcow2"),

@@ -40,6 +40,9 @@ pub(crate) struct Config {
     /// QEMU's name of the CPU model of each node that does not have the default.
     #[serde(default)]
     pub models: BTreeMap<usize, String>,
+    /// Whether one host thread may emulate all CPUs of a node.
+    #[serde(default)]
+    pub may_share_thread: bool,
     /// The plugin that counts the nodes' instructions.
     #[serde(default)]
     pub counter: Option<PathBuf>,

@@ -138,6 +138,7 @@ impl Supervisor {
                 Boot::Cold => Memory::Fresh,
             },
             cluster: Cluster::Switch(self.config.socket(node, "net")),
+            may_share_thread: self.config.may_share_thread,
             counter: self.config.counter.clone().map(counter),
         };
         let (child, _) = qemu::launch(&guest)?;

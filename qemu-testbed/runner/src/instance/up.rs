@@ -39,6 +39,8 @@ pub(crate) struct Size {
     pub is_counted: bool,
     /// Whether their kernels boot with slab debugging and KFENCE.
     pub has_slab_debug: bool,
+    /// Whether one host thread may emulate all CPUs of a node, which is faster on a small host.
+    pub may_share_thread: bool,
 }
 
 impl Size {
@@ -51,6 +53,7 @@ impl Size {
         models: &[],
         is_counted: false,
         has_slab_debug: false,
+        may_share_thread: false,
     };
 
     /// The CPU models, by node.
@@ -154,6 +157,7 @@ pub(crate) fn up(dir: &Path, spec: Spec) -> Result<Instance> {
         wide: size.wide,
         wide_mem_mb: wide_mem_mb(size.mem_mb),
         models: size.models(),
+        may_share_thread: size.may_share_thread,
         counter: (size.is_counted && !has_kvm()).then(build::counter_plugin).transpose()?,
         seed,
         ssh_ports,

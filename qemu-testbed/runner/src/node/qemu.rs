@@ -109,6 +109,8 @@ pub(crate) struct Guest {
     pub mem_mb: u32,
     /// Virtual CPUs.
     pub cpus: u32,
+    /// Whether one host thread may emulate all of them.
+    pub may_share_thread: bool,
     /// QEMU's name of their model, if that is not the default; only with fresh memory.
     pub model: Option<String>,
     /// Memory nodes, which share memory and CPUs; several only with fresh memory.
@@ -164,12 +166,12 @@ fn spawn(guest: &Guest) -> Result<Child> {
 
 /// Whether one host thread emulates all CPUs of a guest in turn.
 ///
-/// With a thread each, a CPU spins for its whole time slice while the host has preempted the holder
-/// of a lock, and lockdep makes it hold locks for long. A shared thread switches to the next
+/// With a thread each, a CPU spins for its whole time slice while the host has preempted the one
+/// that it waits for, and lockdep makes such waits long. A shared thread switches to the next
 /// CPU instead. It exposes fewer races, so it is used only if the host is short of cores.
-fn cpus_share_a_thread() -> bool {
+fn cpus_share_a_thread(guest: &Guest) -> bool {
     const CLUSTER_CPUS: usize = 6;
-    image::kernel().has_lockdep()
+    (guest.may_share_thread || image::kernel().has_lockdep())
         && std::thread::available_parallelism().is_ok_and(|cores| cores.get() < CLUSTER_CPUS)
 }
 
@@ -181,7 +183,7 @@ fn arguments(guest: &Guest) -> Vec<String> {
     let emulated = format!("{},{WITHOUT}", model.unwrap_or(profile.cpu));
     let (accelerator, cpu) = match has_kvm() {
         true => ("kvm", model.unwrap_or("host")),
-        false if cpus_share_a_thread() => ("tcg,thread=single", &*emulated),
+        false if cpus_share_a_thread(guest) => ("tcg,thread=single", &*emulated),
         false => ("tcg,thread=multi", &*emulated),
     };
     let whole = if guest.memory_nodes == 1 { ",memory-backend=ram0" } else { "" };

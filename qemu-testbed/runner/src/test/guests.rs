@@ -103,12 +103,16 @@ fn groups(seed: u64) -> [Group; 6] {
 }
 
 impl Group {
-    /// The scenarios that get slab debugging, if it is allowed, and the others.
+    /// The scenarios that get slab debugging, if it is allowed, and the others. Only the first are
+    /// sure to get a host thread for each CPU, which exposes more races.
     fn by_debugging(self, is_allowed: bool) -> [Self; 2] {
         let (debugged, others) =
             self.scenarios.into_iter().partition(|it| is_allowed && wants_slab_debug(it));
-        let spec = Spec { size: Size { has_slab_debug: true, ..self.spec.size }, ..self.spec };
-        [Self { spec, scenarios: debugged }, Self { spec: self.spec, scenarios: others }]
+        let group = |has_slab_debug: bool, scenarios| {
+            let size = Size { has_slab_debug, may_share_thread: !has_slab_debug, ..self.spec.size };
+            Self { spec: Spec { size, ..self.spec }, scenarios }
+        };
+        [group(true, debugged), group(false, others)]
     }
 
     /// Splits it into groups that each take about as long as that many shards.
