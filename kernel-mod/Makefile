@@ -7,7 +7,7 @@
 # OBJECTS a folder of Rust parts that were built before, by padding: no Rust is needed then
 # OUT    where everything that is built goes; holon.ko lands there
 # FEATURES cargo features: selftest for tests of single areas
-# PROFILE cargo profile: release, or incremental for a quick rebuild during development
+# PROFILE cargo profile: release, or for development trial (a quick first build) or incremental
 # RUSTFLAGS_MORE further options for rustc
 # DEBUG_INFO if set, OUT/kbuild/holon.ko has debug information for the C code
 # VENDOR a directory made by `cargo vendor`; without it cargo fetches crates itself
@@ -77,7 +77,7 @@ endif
 
 all: $(abspath $(OUT))/holon.ko
 
-.PHONY: all object rust probe clean FORCE
+.PHONY: all object rust shims probe clean FORCE
 FORCE:
 
 # Refuses with the names of the kernel features that are missing.
@@ -92,6 +92,10 @@ rust: $(if $(KDIR),probe)
 	$(CARGO) build --profile $(PROFILE) --manifest-path $(SRC)/Cargo.toml --target $(TRIPLE) \
 		--target-dir $(CARGO_TARGET) -Zbuild-std=core,alloc --locked $(CARGO_CONFIG) \
 		$(if $(FEATURES),--features $(FEATURES))
+
+# A target of its own lets the C code compile beside the Rust code.
+shims: probe
+	+$(KBUILD) shim/linux/all.o
 
 # One object out of the static library: what the entry points reach, no more. The unwinder's
 # tables and the compiler's notes have no use in the kernel. Entry points begin with kapi_.
@@ -118,7 +122,7 @@ endif
 endif
 
 # The symbols are checked even if Kbuild fails, so that the log ends with the explanation.
-$(abspath $(OUT))/holon.ko: $(if $(OBJECTS),probe,$(RUST_OBJ)) FORCE
+$(abspath $(OUT))/holon.ko: $(if $(OBJECTS),probe,$(RUST_OBJ) shims) FORCE
 	+$(KBUILD) modules; status=$$?; \
 	if [ -f $(KOUT)/holon.o ]; then \
 		KDIR=$(KDIR) sh $(SRC)/shim/probe/symbols.sh $(KOUT)/holon.o || exit; \

@@ -48,9 +48,10 @@ pub(super) fn is_incremental() -> bool {
 /// The cargo profile in `kernel-mod/Cargo.toml`. LTO and the checks of the stack frames, which only
 /// `release` has, can use just one CPU.
 fn profile() -> &'static str {
-    match is_incremental() || purpose() == Purpose::Trial {
-        true => "incremental",
-        false => "release",
+    match purpose() {
+        _ if is_incremental() => "incremental",
+        Purpose::Trial => "trial",
+        Purpose::Tests => "release",
     }
 }
 
