@@ -15,12 +15,28 @@ use crate::ui::Step;
 use crate::{environment, host, process};
 
 /// Counts changes of this file that change the image.
-const VERSION: &str = "3";
+const VERSION: &str = "4";
 /// The disk's size; blocks that nothing was written to take no room.
 const DISK_GB: u32 = 8;
 /// The paths that a lean disk lacks. The module is built in the root itself.
 const TOOLCHAIN: &str = "usr/bin/cargo usr/bin/rust* usr/lib/rustlib usr/src/rustc-* \
     usr/lib/*/librustc_driver* usr/lib/*/libLLVM* usr/lib/*/libclang*";
+
+/// The paths below `/etc/systemd` that are masked. Each unit costs an emulated boot a second or
+/// two, and each generator costs that at every reload too. Scenarios start NFS when they need it.
+const MASKED: &str = "system-generators/nfs-server-generator \
+    system-generators/rpc-pipefs-generator system-generators/systemd-getty-generator \
+    system-generators/systemd-gpt-auto-generator \
+    system-generators/systemd-hibernate-resume-generator \
+    system-generators/systemd-rc-local-generator system-generators/systemd-run-generator \
+    system-generators/systemd-ssh-generator system-generators/systemd-system-update-generator \
+    system-generators/systemd-sysv-generator system-generators/systemd-tpm2-generator \
+    system/multi-user.target.wants/nfs-client.target \
+    system/multi-user.target.wants/nfs-server.service \
+    system/multi-user.target.wants/rpcbind.service system/remote-fs.target.wants/nfs-client.target \
+    system/dev-hugepages.mount system/dracut-shutdown.service system/e2scrub_reap.service \
+    system/getty-static.service system/modprobe@.service system/sys-fs-fuse-connections.mount \
+    system/sys-kernel-config.mount system/systemd-pstore.service";
 
 /// What the guests have on their disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,6 +234,10 @@ pub(super) fn make_reachable(root: &Path) -> Result<()> {
             copy.args(["-a", "--no-preserve=ownership"]).arg(overlay.join(".")).arg(root),
         )
     })?;
+    let mask = r#"cd "$0"; for it; do mkdir -p "${it%/*}"; ln -sfn /dev/null "$it"; done"#;
+    let mut command = Command::new("sh");
+    command.args(["-ec", mask]).arg(root.join("etc/systemd")).args(MASKED.split_whitespace());
+    process::output(&mut command)?;
     let ssh_dir = root.join("root/.ssh");
     fs::create_dir_all(&ssh_dir)?;
     fs::copy(ssh_key()?.with_extension("pub"), ssh_dir.join("authorized_keys"))?;
