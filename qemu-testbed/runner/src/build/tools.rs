@@ -18,6 +18,9 @@ const TESTS: &[&str] = &["holon-attack", "holon-devtest", "holon-filetest"];
 /// and the others would be compiled twice, because the testbed or the unit tests share them.
 const NO_STATE: &str = "--config=profile.dev.package.holond.incremental=false";
 
+/// This takes less than half of the time, but a busy daemon could not keep up under emulation.
+const UNOPTIMIZED: &str = "--config=profile.dev.opt-level=0";
+
 /// How the tools are compiled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Profile {
@@ -54,6 +57,7 @@ pub(crate) fn build(purpose: Purpose) -> Result<Built> {
         args.push("--release");
     } else if !module::is_incremental() {
         args.push(NO_STATE);
+        args.extend((purpose == Purpose::Trial).then_some(UNOPTIMIZED));
     }
     let mut all = programs::build(&place::repo(), &[], &args)?;
     // Cargo reports them in any order, and the order is part of the key of their packages.
