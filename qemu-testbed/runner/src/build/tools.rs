@@ -55,8 +55,8 @@ pub(crate) fn build(purpose: Purpose) -> Result<Built> {
     args.extend(TOOLS.iter().chain(tests).flat_map(|name| ["--bin", name]));
     if *PROFILE.get_or_init(Profile::default) == Profile::Shipped {
         args.push("--release");
-    } else if !module::is_incremental() {
-        args.push(NO_STATE);
+    } else {
+        args.extend((!module::is_incremental()).then_some(NO_STATE));
         args.extend((purpose == Purpose::Trial).then_some(UNOPTIMIZED));
     }
     let mut all = programs::build(&place::repo(), &[], &args)?;
