@@ -28,7 +28,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     for node in 1..=cluster.len() {
         cluster.sees_up(node, cluster.len())?;
     }
-    let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/after.out")))?;
+    let job = cluster.run(1, &format!("-- {}", counting::idle_command("/home/user/after.out")))?;
     counting::finished(cluster, 1, job, "/home/user/after.out")
 }
 

@@ -42,7 +42,7 @@ fn long_commands(cluster: &mut Cluster) -> Result<()> {
         jobs.push(cluster.sh(1, &as_user(long))?.parse::<u32>().context("no job number")?);
     }
     let file = format!("{HOME}/long.out");
-    let counter = cluster.run(1, &format!("-- {}", counting::command(&file)))?;
+    let counter = cluster.run(1, &format!("-- {}", counting::idle_command(&file)))?;
     let id = cluster.find(2, counter, "counter")?;
     cluster.migrate(&id, 3)?;
 

@@ -35,14 +35,14 @@ const FIXED: &str = "/home/user/fixed.out";
 /// of node2 is displaced, and returns when the node has rejoined.
 pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     let fixed = fixed_guest(cluster)?;
-    let job = cluster.run(1, &format!("-- {}", counting::command(OUT)))?;
+    let job = cluster.run(1, &format!("-- {}", counting::idle_command(OUT)))?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 2)?;
     let stubborn = cluster.run(2, "-t -- sh -c 'trap \"\" TERM HUP; exec sleep 100000'")?;
     cluster.find(2, stubborn, "sleep")?;
     let local = cluster.run(2, &format!("-- {}", counting::idle_command(LOCAL)))?;
     cluster.find(2, local, "counter")?;
-    let again = format!("--restart exec -- {}", counting::command(AGAIN));
+    let again = format!("--restart exec -- {}", counting::idle_command(AGAIN));
     let again = cluster.run(2, &again)?;
     cluster.find(2, again, "counter")?;
 
@@ -206,7 +206,7 @@ fn orphan_from_node2(cluster: &Cluster) -> Result<u32> {
 
 /// A restartable job of node1 whose process is on node2 and has to stay there.
 fn fixed_guest(cluster: &Cluster) -> Result<u32> {
-    let job = cluster.run(1, &format!("--restart exec -- {}", counting::command(FIXED)))?;
+    let job = cluster.run(1, &format!("--restart exec -- {}", counting::idle_command(FIXED)))?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 2)?;
     cluster.sh(2, "chrt -f -p 1 $(pgrep -x counter)")?;

@@ -97,7 +97,7 @@ fn names(cluster: &mut Cluster) -> Result<()> {
     refused(cluster, 1, &line, &format!("node3 has no user {STRANGER}"))?;
 
     let file = format!("/home/{STRANGER}/count.out");
-    let count = format!("clusterctl run -d -- {}", counting::command(&file));
+    let count = format!("clusterctl run -d -- {}", counting::idle_command(&file));
     let job = cluster.sh(1, &as_account(STRANGER, &count))?.parse()?;
     let id = cluster.find(1, job, "counter")?;
     refused(
@@ -165,7 +165,7 @@ fn limits(cluster: &mut Cluster) -> Result<()> {
 /// A job outlives its home's daemon, and `holond leave` refuses to remove Holon while it runs.
 fn leave(cluster: &mut Cluster) -> Result<()> {
     let (file, run) = ("/root/leave.out", "clusterctl run -d --");
-    let job: u32 = cluster.sh(1, &format!("{run} {}", counting::command(file)))?.parse()?;
+    let job: u32 = cluster.sh(1, &format!("{run} {}", counting::idle_command(file)))?.parse()?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 2)?;
     cluster.sh(1, "systemctl stop holond")?;
