@@ -32,9 +32,13 @@ struct Profile {
     card: &'static str,
 }
 
-/// Mitigations cost much under emulation, and protect nobody here.
-const FAST: Profile =
-    Profile { cpu: "max,la57=off", options: "mitigations=off", card: "virtio-net-pci" };
+/// Mitigations cost much under emulation, and protect nobody here. The drivers of these guests are
+/// loaded by name, so udev need not spend a quarter of the boot on looking at every device.
+const FAST: Profile = Profile {
+    cpu: "max,la57=off",
+    options: "mitigations=off systemd.mask=systemd-udev-trigger.service",
+    card: "virtio-net-pci",
+};
 
 /// The kernel accepts call depth tracking, which rewrites the padding before each function, only
 /// on this family of CPUs. With 46 address bits, device pages have frame numbers beyond 32 bits.
