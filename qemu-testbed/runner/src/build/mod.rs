@@ -79,6 +79,10 @@ fn join<T>(thread: thread::ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
 
 /// What the host's own compilers make: packs the tools, and gives the programs for scenarios.
 fn host_side() -> Result<Vec<(String, PathBuf)>> {
+    // The root and the module are a longer chain, which must not be left to finish alone. This
+    // affects only the calling thread and what it starts.
+    const NICE: i32 = 4;
+    rustix::process::nice(NICE)?;
     let built = tools::build(purpose())?;
     let mut programs = thread::scope(|scope| {
         let programs = (purpose() == Purpose::Tests).then(|| scope.spawn(programs::build));
