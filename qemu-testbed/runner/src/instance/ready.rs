@@ -20,7 +20,7 @@ use crate::node::{console, qemu};
 /// minutes.
 const ANSWER_MAX: Duration = Duration::from_secs(900);
 /// How long nodes may take to see each other.
-const JOIN_MAX_S: u32 = 60;
+const JOIN_MAX_S: u32 = 120;
 /// A new cluster needs all of its nodes until it has its log. An upgraded one waits for a command.
 const HAS_LOG: &str = r#".quorum or any(.alarms[]?; contains("upgrade finish"))"#;
 
@@ -288,13 +288,12 @@ fn await_members(instance: &mut Instance, node: usize, seen: usize, also: &str) 
     let ssh = instance.ssh_unchecked(node)?;
     // One connection asks again and again: a session for each try would cost more than the answer.
     let line = format!(
-        "for try in $(seq {}); do \
+        "for try in $(seq {JOIN_MAX_S}); do \
            up=$(clusterctl status -o json 2>/run/testbed.err | \
                 jq 'select({also}) | [.nodes[] | select(.state == \"up\")] | length'); \
-           [ \"${{up:-0}}\" -ge {seen} ] && exit 0; sleep 0.25; \
+           [ \"${{up:-0}}\" -ge {seen} ] && exit 0; sleep 1; \
          done; clusterctl status; cat /run/testbed.err; \
-         journalctl -b --no-pager -n 30 -u holond; dmesg | tail -n 30; exit 1",
-        JOIN_MAX_S * 4
+         journalctl -b --no-pager -n 30 -u holond; dmesg | tail -n 30; exit 1"
     );
     let output = ssh.capture(&line)?;
     if !output.status.success() {

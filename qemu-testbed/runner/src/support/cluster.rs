@@ -20,9 +20,10 @@ use crate::node::ssh::{Ssh, Terminal};
 use crate::process::quote;
 
 /// The bounds of the pause between two polls. Within them, a pause is as long as the last poll
-/// took, so that polling leaves CPU time to the guests.
+/// took, plus a share of the time waited so far, so that polling leaves CPU time to the guests.
 const LOOK: Duration = Duration::from_millis(300);
-const LOOK_MOST: Duration = Duration::from_secs(1);
+const LOOK_MOST: Duration = Duration::from_secs(4);
+const WAITED_DIVISOR: u32 = 8;
 /// The time limit under emulation for an operation that takes a second on real hardware.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
 /// The time limit for fetching all pages of a busy process.
@@ -441,6 +442,6 @@ pub(crate) fn eventually<T>(
         if watch.elapsed() > limit {
             bail!("timed out after {} s waiting for {what}", limit.as_secs());
         }
-        thread::sleep(began.elapsed().clamp(LOOK, LOOK_MOST));
+        thread::sleep((began.elapsed() + watch.elapsed() / WAITED_DIVISOR).clamp(LOOK, LOOK_MOST));
     }
 }
