@@ -25,7 +25,7 @@ const TOOLCHAIN: &str = "usr/bin/cargo usr/bin/rust* usr/lib/rustlib usr/src/rus
 /// The paths below `/etc/systemd` that are masked. Each unit costs an emulated boot a second or
 /// two, and each generator costs that at every reload too. Scenarios start NFS when they need it.
 const MASKED: &str = "system-generators/nfs-server-generator \
-    system-generators/rpc-pipefs-generator system-generators/systemd-getty-generator \
+    system-generators/systemd-getty-generator \
     system-generators/systemd-gpt-auto-generator \
     system-generators/systemd-hibernate-resume-generator \
     system-generators/systemd-rc-local-generator system-generators/systemd-run-generator \
@@ -157,7 +157,7 @@ fn ensure_of(
     let public_key = ssh_key()?.with_extension("pub");
     let recipe = place::recipe();
     let mut key = Key::default();
-    key.add(VERSION).add(&root.key).add(&root.kernel);
+    key.add(VERSION).add(MASKED).add(&root.key).add(&root.kernel);
     key.add_tree(&recipe.join("overlay"))?.add_tree(&recipe.join("init"))?;
     key.add_tree(&recipe.join(initramfs::STALE_INT3))?;
     match contents {
