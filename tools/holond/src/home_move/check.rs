@@ -158,6 +158,9 @@ fn of_target(it: &HomeMoves, job: &Candidate, how: &LeaveHome) -> Result<(), Blo
     let problem = match cordon {
         _ if to == it.node.own() => Some(format!("{name} is already its home")),
         _ if !it.cluster.is_up(to) => Some(format!("{name} is down")),
+        _ if it.cluster.state().is_incompatible(to) => {
+            Some(format!("{name} has a release that does not work with this one"))
+        }
         Some(reason) => Some(format!("{name} is cordoned: {reason}")),
         None if refuses_guests => Some(format!("{name} takes no guests")),
         None => None,

@@ -274,14 +274,16 @@ pub(crate) fn place(
     {
         let state = cluster.state();
         let needs = Demand::of_checkpoint(job, stored, state.machines.features(own));
-        let is_open = |slot| !state.cordons.has(slot) && !state.refuses_guests(slot);
+        let is_open = |slot| {
+            !state.cordons.has(slot) && !state.refuses_guests(slot) && !state.is_incompatible(slot)
+        };
         nodes.retain(|slot| *slot == own || present.contains(slot) || is_open(*slot));
         nodes.sort_by_cached_key(|slot| {
             let held = state.jobs.all().filter(|it| it.checkpoints.holders().contains(slot));
             let is_silent = !state.loads.contains_key(slot);
             let is_new = !present.contains(slot);
             (
-                (*slot != own, state.cordons.has(*slot)),
+                (*slot != own, state.is_incompatible(*slot), state.cordons.has(*slot)),
                 (is_new && prefer == Prefer::Present, is_new && is_silent),
                 needs.fit(state.machines.features(*slot)).rank(),
                 (is_new, is_silent, held.count()),

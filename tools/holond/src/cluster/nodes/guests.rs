@@ -9,6 +9,7 @@ use crate::cluster::state::State;
 use crate::cluster::Cluster;
 use holon_api::rows::EventRow;
 use holon_api::EventKind;
+use netproto::release::{are_compatible, VERSION};
 use std::sync::Arc;
 
 /// Why this node takes no guests.
@@ -42,10 +43,17 @@ impl State {
         self.loads.get(&slot).is_some_and(|info| info.refuses_guests)
     }
 
+    /// Whether a node was last seen with a release that does not work with this one. It still
+    /// connects, so that `clusterctl status` can name it, but nothing may depend on it.
+    pub(crate) fn is_incompatible(&self, slot: u32) -> bool {
+        let version = self.versions.get(&slot).and_then(|it| it.parse().ok());
+        slot != self.own && version.is_some_and(|it| !are_compatible(it, VERSION))
+    }
+
     /// The nodes that respond and are not cordoned, as targets for any job's processes.
     pub(crate) fn targets(&self) -> impl Iterator<Item = (u32, NodeInfo)> + '_ {
         let open = self.loads.iter().filter(|(slot, _)| !self.cordons.has(**slot));
-        open.map(|(&slot, info)| {
+        open.filter(|(slot, _)| !self.is_incompatible(**slot)).map(|(&slot, info)| {
             (slot, NodeInfo { refuses_guests: self.refuses_guests(slot), ..info.clone() })
         })
     }
@@ -88,6 +96,18 @@ mod tests {
         assert!(!state.cordons.has(0) && load::offered_cpus(&state.loads[&0], false) > 0);
         let targets: Vec<_> = state.targets().map(|(slot, it)| (slot, it.refuses_guests)).collect();
         assert_eq!(targets, [(0, true)]);
+    }
+
+    #[test]
+    fn a_node_that_has_skipped_a_release_is_no_target() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let info = load::info(&cluster);
+        let mut state = cluster.state();
+        for (slot, version) in [(1, VERSION - 1), (2, VERSION - 2)] {
+            state.peer_up(slot);
+            state.note_load(slot, NodeInfo { version: version.to_string(), ..info.clone() });
+        }
+        assert!(state.targets().map(|(slot, _)| slot).filter(|slot| *slot != 0).eq([1]));
     }
 
     #[test]

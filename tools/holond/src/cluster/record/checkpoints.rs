@@ -417,7 +417,8 @@ pub(crate) fn unprotected(state: &State, config: &Config, job: &JobRecord) -> Op
     let count = if job.checkpoints.tandem { TANDEM_OVERDUE_INTERVALS } else { OVERDUE_INTERVALS };
     let stretched = Duration::from_millis(job.checkpoints.stretched_ms.unwrap_or(0));
     let is_overdue = age(&last.taken) > period.saturating_mul(count).max(stretched * 2);
-    match last.holders.iter().filter(|slot| is_up(**slot)).count() {
+    let can_restore = |slot: u32| is_up(slot) && !state.is_incompatible(slot);
+    match last.holders.iter().filter(|slot| can_restore(**slot)).count() {
         0 => Some(Unprotected::NoCopy),
         _ if job.state() == JobState::Fenced || !is_up(job.home) => Some(Unprotected::Waiting),
         1..COPIES => Some(Unprotected::NoReplica),
@@ -514,6 +515,21 @@ mod tests {
         let why = "node2 lacks the CPU feature rtm, which the job may use";
         assert_eq!(verdict(1, None), Some(Unprotected::Cpu(why.into())));
         assert_eq!([verdict(2, None), verdict(1, Some("aes"))], [None, None]);
+    }
+
+    #[test]
+    fn a_replica_on_a_node_that_has_skipped_a_release_protects_nothing() {
+        let cluster = crate::daemon::tests::daemon().cluster.clone();
+        let last = Some(Stored { holders: vec![0, 1], taken: now_rfc3339(), ..Stored::default() });
+        let checkpoints = Checkpoints { every_ms: Some(300_000), last, ..Default::default() };
+        let job = JobRecord { checkpoints, ..record(7, 0) };
+        let verdict = |behind: u32| {
+            let mut state = cluster.state();
+            state.up.insert(1);
+            state.versions.insert(1, (netproto::release::VERSION - behind).to_string());
+            unprotected(&state, &cluster.node.config, &job)
+        };
+        assert_eq!([1, 2].map(verdict), [None, Some(Unprotected::NoReplica)]);
     }
 
     #[test]
