@@ -153,6 +153,9 @@ fn note_files(files: Files) {
 fn reload(dir: &Path) -> Result<()> {
     let mut instance = Instance::open(dir)?;
     image::choose_contents(instance.config.image.contents);
+    if instance.config.image.contents == Contents::Lean {
+        build::choose(Purpose::Trial);
+    }
     build::prefer_incremental();
     let (image, packages) = build::all(Consent::Ask)?;
     reload::run(&mut instance, &image, &packages)

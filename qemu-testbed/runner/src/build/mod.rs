@@ -19,7 +19,7 @@ pub(crate) use module::prefer_incremental;
 use module::Variant;
 pub(crate) use programs::{compiler, counter_plugin};
 pub(crate) use purposes::{choose, last_purpose, Purpose};
-use purposes::{guest_dir, purpose};
+use purposes::{guest_dir, purpose, tools_dir};
 
 use crate::host::{self, Consent};
 use crate::image::disk::{self, Image};
@@ -86,7 +86,7 @@ fn host_side() -> Result<Vec<(String, PathBuf)>> {
     let built = tools::build(purpose())?;
     let mut programs = thread::scope(|scope| {
         let programs = (purpose() == Purpose::Tests).then(|| scope.spawn(programs::build));
-        packages::pack(&packages::of_tools(&built.tools), &packages_dir().join(TOOLS))?;
+        packages::pack(&packages::of_tools(&built.tools), &tools_dir(purpose()))?;
         programs.map_or(Ok(Vec::new()), join)
     })?;
     programs.extend(built.tests);
@@ -119,14 +119,11 @@ fn for_kernel(kernel: Kernel, variant: Variant) -> Result<(Image, PathBuf)> {
 /// The packages of the last build, as they are.
 pub(crate) fn last() -> Result<Vec<PathBuf>> {
     let mut packages = Vec::new();
-    for dir in [packages_dir().join(TOOLS), guest_dir(purpose())] {
+    for dir in [tools_dir(purpose()), guest_dir(purpose())] {
         packages.extend(packages::in_folder(&dir).with_context(|| dir.display().to_string())?);
     }
     Ok(packages)
 }
-
-/// The directory of the packages that users get.
-const TOOLS: &str = "tools";
 
 fn packages_dir() -> PathBuf {
     place::repo().join("target/guest-packages")

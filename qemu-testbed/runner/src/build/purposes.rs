@@ -45,3 +45,11 @@ pub(super) fn guest_dir(purpose: Purpose) -> PathBuf {
     };
     packages_dir().join(format!("{kind}-{}", crate::image::kernel().word()))
 }
+
+/// The same for `holond` and `clusterctl`, which do not depend on the kernel.
+pub(super) fn tools_dir(purpose: Purpose) -> PathBuf {
+    packages_dir().join(match purpose {
+        Purpose::Tests => "tools",
+        Purpose::Trial => "tools-for-trial",
+    })
+}
