@@ -207,21 +207,30 @@ fn make(image: &Image) -> Result<()> {
 
     let disk = half_made.join("disk.raw");
     let copy = half_made.join("root");
-    let files = match image.contents {
-        Contents::Lean => without_toolchain(root, &copy).map(|()| &copy)?,
-        Contents::Whole => root,
-        Contents::Preloaded => extras::preload(root, &copy).map(|()| &copy)?,
-    };
-    write_disk(files, "root", &disk)?;
+    match image.contents {
+        Contents::Lean => link_without(root, &copy, TOOLCHAIN)?,
+        Contents::Whole => link_without(root, &copy, "")?,
+        Contents::Preloaded => extras::preload(root, &copy)?,
+    }
+    mask_unused(&copy)?;
+    write_disk(&copy, "root", &disk)?;
     root::remove(&copy)?;
     fs::rename(&half_made, &image.dir)?;
     step.done();
     Ok(())
 }
 
-/// Creates `copy` with hard links to the other files of a root.
-fn without_toolchain(root: &Path, copy: &Path) -> Result<()> {
-    let script = format!(r#"cp -al "$0" "$1"; cd "$1"; rm -rf {TOOLCHAIN}"#);
+/// Applies [`MASKED`]. This must not be a root that other images are made of.
+pub(super) fn mask_unused(root: &Path) -> Result<()> {
+    let mask = r#"cd "$0"; for it; do mkdir -p "${it%/*}"; ln -sfn /dev/null "$it"; done"#;
+    let mut command = Command::new("sh");
+    command.args(["-ec", mask]).arg(root.join("etc/systemd")).args(MASKED.split_whitespace());
+    process::output(&mut command).map(drop)
+}
+
+/// Creates `copy` with hard links to the files of a root, except those that match `patterns`.
+fn link_without(root: &Path, copy: &Path, patterns: &str) -> Result<()> {
+    let script = format!(r#"cp -al "$0" "$1"; cd "$1"; rm -rf {patterns}"#);
     process::output(Command::new("sh").args(["-ec", &script]).arg(root).arg(copy)).map(drop)
 }
 
@@ -234,10 +243,6 @@ pub(super) fn make_reachable(root: &Path) -> Result<()> {
             copy.args(["-a", "--no-preserve=ownership"]).arg(overlay.join(".")).arg(root),
         )
     })?;
-    let mask = r#"cd "$0"; for it; do mkdir -p "${it%/*}"; ln -sfn /dev/null "$it"; done"#;
-    let mut command = Command::new("sh");
-    command.args(["-ec", mask]).arg(root.join("etc/systemd")).args(MASKED.split_whitespace());
-    process::output(&mut command)?;
     let ssh_dir = root.join("root/.ssh");
     fs::create_dir_all(&ssh_dir)?;
     fs::copy(ssh_key()?.with_extension("pub"), ssh_dir.join("authorized_keys"))?;
@@ -323,7 +328,7 @@ mod tests {
             fs::create_dir_all(file.parent().context("no parent")?)?;
             fs::write(file, "")?;
         }
-        without_toolchain(&root, &copy)?;
+        link_without(&root, &copy, TOOLCHAIN)?;
         assert_eq!(files.map(|file| root.join(file).exists()), [true; 3]);
         assert_eq!(files.map(|file| copy.join(file).exists()), [true, false, false]);
         Ok(())

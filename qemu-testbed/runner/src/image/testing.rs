@@ -29,6 +29,7 @@ pub(crate) fn ensure() -> Result<PathBuf> {
     let own = image.root.path.join("usr/lib/modules").join(&image.root.kernel);
     process::output(Command::new("cp").arg("-a").arg(own).arg(modules))?;
     disk::make_reachable(&files)?;
+    disk::mask_unused(&files)?;
     disk::write_disk(&files, "root", &part)?;
     root::remove(&files)?;
     fs::rename(part, &path)?;
