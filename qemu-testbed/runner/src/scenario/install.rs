@@ -187,8 +187,8 @@ fn form(cluster: &Cluster) -> Result<()> {
     on_nodes(&[1, 2, 3], |node| {
         is_healthy(cluster, node, 3)?;
         cluster.sh(node, &format!("{ADD_USER} && {STATUS} && {CHECK}"))?;
-        // The cluster has formed without it.
-        cluster.sh(node, "apt install --no-install-recommends wireguard-tools")?;
+        cluster
+            .sh(node, "! command -v wg && apt install --no-install-recommends wireguard-tools")?;
         let peers = cluster.sh(node, "wg show holon0 peers")?;
         ensure!(peers.lines().count() == 2, "WireGuard has these peers: {peers}");
         Ok(())
