@@ -10,12 +10,16 @@ const UNPACKAGED: &str = "
     attacker bad-input balance-desktop balance-family balance-files balance-holds
     balance-intercepted balance-learned balance-learned-killed balance-memory balance-ps
     balance-spread build build-node-killed build-trace busy-node-is-heard checkpoint-file-kinds
-    drain drain-operation drain-orphan drain-quorum failed-move-mapper failed-return far-memory
-    files-attacker files-cache files-cache-compiler files-cache-headers files-cases files-coherence
-    files-cut-off files-events files-frozen files-home-killed files-locks files-long-twins
-    files-process-state files-quota files-revoked files-shared-memory files-shortcuts
-    files-strangers files-twins files-twins-faults files-walkers hand-off-bad-link hand-off-cut-link
-    hand-off-slow-link hand-off-target-killed home-address home-daemon-killed
+    compare-directories-1 compare-directories-2 compare-files compare-os-1 compare-os-2
+    compare-polling compare-signals compare-sockets-1 compare-sockets-2 compare-sockets-3
+    compare-sockets-4 compare-stress-data compare-stress-ipc compare-stress-memory
+    compare-stress-names compare-subprocess-1 compare-subprocess-2 compare-subprocess-3
+    compare-terminals drain drain-operation drain-orphan drain-quorum failed-move-mapper
+    failed-return far-memory files-attacker files-cache files-cache-compiler files-cache-headers
+    files-cases files-coherence files-cut-off files-events files-frozen files-home-killed
+    files-locks files-long-twins files-process-state files-quota files-revoked files-shared-memory
+    files-shortcuts files-strangers files-twins files-twins-faults files-walkers hand-off-bad-link
+    hand-off-cut-link hand-off-slow-link hand-off-target-killed home-address home-daemon-killed
     home-displaced-interrupted home-displaced-limits home-displaced-power-cut home-displaced-return
     home-drain home-files home-libraries home-move home-node-killed home-objects
     home-objects-ordinary home-refused home-sockets-refused home-sockets-saved home-state
@@ -40,8 +44,9 @@ const UNPACKAGED: &str = "
     swap-round-trip swap-small-pages-fallback swap-two-copies threads-discard threads-discard-huge
     threads-map threads-scan threads-served tree-drain tree-kept-away tree-killed tree-moved-on
     tree-numbers tree-scattered tree-signals tree-split tree-stuck trust-callers trust-confinement
-    trust-encryption trust-leave trust-limits trust-names upgrade-mirror upgrade-release
-    upgrade-results upgrade-service upgrade-without-log vfork-refused wireguard
+    trust-encryption trust-leave trust-limits trust-names upgrade-mirror
+    upgrade-release upgrade-results upgrade-service upgrade-without-log vfork-refused volume-care
+    volume-disk volume-io-error volume-mirror wireguard
 ";
 
 /// That of a new installation, unless the scenario is listed above. A change restarts all daemons.
