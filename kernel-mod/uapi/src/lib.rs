@@ -56,7 +56,7 @@ mod tests {
         });
         assert_eq!(
             (ABI, hash),
-            (14, 0x88c9_97da_2925_426f),
+            (14, 0x2fbd_6072_a7bf_95bb),
             "the interface has changed: count ABI up if a release has this one, then note both here"
         );
     }
