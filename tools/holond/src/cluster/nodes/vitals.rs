@@ -215,13 +215,17 @@ pub(crate) fn warnings(cluster: &Cluster) -> Vec<String> {
     let describe = |record: &JobRecord| {
         let fault = doubt(&state, record.home).filter(|it| *it != Fault::Down)?;
         let (job, home) = (record.job, cluster.node.config.name(record.home));
+        let outlook = match state.is_incompatible(record.home) {
+            true => "that node's release keeps it there".into(),
+            false => format!("it moves after {patience} s if another node can start it"),
+        };
         let fix = match fault {
             Fault::Stalled(Stall::Disk) => "repair the disk",
             _ => "run `systemctl restart holond` there",
         };
         Some(format!(
-            "job {job} is not being checked on {home}: {fault}; it moves after {patience} s if \
-             another node can start it; {fix}, or power {home} off"
+            "job {job} is not being checked on {home}: {fault}; {outlook}; {fix}, or power {home} \
+             off"
         ))
     };
     services(&state).filter(|it| is_checked(it)).filter_map(describe).collect()
