@@ -7,7 +7,7 @@
 # OBJECTS a folder of Rust parts that were built before, by padding: no Rust is needed then
 # OUT    where everything that is built goes; holon.ko lands there
 # FEATURES cargo features: selftest for tests of single areas
-# PROFILE cargo profile: release, or for development trial (a quick first build) or incremental
+# PROFILE cargo profile: release; trial for a quick first build; incremental for a quick rebuild
 # RUSTFLAGS_MORE further options for rustc
 # DEBUG_INFO if set, OUT/kbuild/holon.ko has debug information for the C code
 # VENDOR a directory made by `cargo vendor`; without it cargo fetches crates itself

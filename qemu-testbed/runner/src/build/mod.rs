@@ -79,7 +79,7 @@ fn join<T>(thread: thread::ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
 
 /// What the host's own compilers make: packs the tools, and gives the programs for scenarios.
 fn host_side() -> Result<Vec<(String, PathBuf)>> {
-    // The root and the module are a longer chain, which must not be left to finish alone. This
+    // The root and the module take longer, so they get priority over the tools. The nice value
     // affects only the calling thread and what it starts.
     const NICE: i32 = 4;
     rustix::process::nice(NICE)?;

@@ -18,7 +18,7 @@ const TESTS: &[&str] = &["holon-attack", "holon-devtest", "holon-filetest"];
 /// and the others would be compiled twice, because the testbed or the unit tests share them.
 const NO_STATE: &str = "--config=profile.dev.package.holond.incremental=false";
 
-/// This takes less than half of the time, but a busy daemon could not keep up under emulation.
+/// This compiles much faster, but a busy daemon then cannot keep up under emulation.
 const UNOPTIMIZED: &str = "--config=profile.dev.opt-level=0";
 
 /// How the tools are compiled.

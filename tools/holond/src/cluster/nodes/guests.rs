@@ -50,7 +50,7 @@ impl State {
         slot != self.own && version.is_some_and(|it| !are_compatible(it, VERSION))
     }
 
-    /// The nodes that respond and are not cordoned, as targets for any job's processes.
+    /// The nodes that respond, are compatible and are not cordoned, as targets for any job.
     pub(crate) fn targets(&self) -> impl Iterator<Item = (u32, NodeInfo)> + '_ {
         let open = self.loads.iter().filter(|(slot, _)| !self.cordons.has(**slot));
         open.filter(|(slot, _)| !self.is_incompatible(**slot)).map(|(&slot, info)| {
