@@ -179,6 +179,8 @@ def main() -> None:
                 part()
             except AssertionError as error:
                 problems.append(f"{part.__name__}: {error}")
+                # What the part has left behind may also fail the cleanup, which would hide this.
+                print(problems[-1], file=sys.stderr)
             print(f"{part.__name__}: {time.monotonic() - began:.0f} s", file=sys.stderr)
         sh("rm -rf /tmp/about ~user/.local/state/holon")
     stale = {row for row, cases in DIFFERENCES.items() if cases} - explained

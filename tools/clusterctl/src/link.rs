@@ -47,9 +47,9 @@ impl Link {
         self.change(|state| (state.has_job, state.takes_input) = (true, takes_input));
     }
 
-    /// Output can precede the report of the start, and a signal in response to it is for the job.
-    pub(crate) fn has_output(&self) {
-        self.state().has_job = true;
+    /// Records output of the job, and returns whether that is the first sign of the job.
+    pub(crate) fn has_output(&self) -> bool {
+        !std::mem::replace(&mut self.state().has_job, true)
     }
 
     /// The job is lost; another connection is tried.

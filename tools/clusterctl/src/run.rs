@@ -246,7 +246,7 @@ impl Client {
                 Err(error) => return Err(error.into()),
             };
             if matches!(reply, Reply::Stdout | Reply::Stderr) {
-                self.link.has_output();
+                control.has_output();
             }
             match reply {
                 Reply::Inherited(granted) => self.granted = granted,
@@ -383,7 +383,7 @@ impl Client {
             End::Exited { status, lost: true, .. } if self.restart == Restart::Exec => {
                 self.lost_status = Some(*status);
             }
-            End::Cut { pipes: false, .. } => {}
+            End::Cut { pipes: false, .. } => self.control.reconnecting(),
             End::Detached(_) | End::Exited { .. } | End::Cut { .. } => return false,
         }
         self.job.is_some_and(|job| self.attach(args, job))

@@ -1,11 +1,15 @@
 //! The tool beside a stand-in for the daemon: what it does when one of its neighbours goes away.
 
 use holon_api::frame::Connection;
-use holon_api::request::{Attach, Reply, Request};
+use holon_api::request::{Attach, Reply, Request, RunInput};
 use holon_api::rows::{DrainResult, List, ModuleRow, Moved, ProcessRow, Remaining, Status};
 use holon_api::{ApiError, Code, ProcessId, API_VERSION, EXIT_NODE_LOST};
+use nix::sys::signal::{kill, Signal};
+use nix::unistd::Pid;
 use std::os::unix::net::UnixListener;
+use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
 
 /// A daemon that answers as it is told.
 struct StandIn {
@@ -194,6 +198,40 @@ fn a_job_outlives_the_daemon() {
     started(&connection, false);
     exited(&connection, 3, None, false);
     assert_eq!(outcome(child), (Some(3), String::new()));
+}
+
+/// Sends `SIGTSTP`, and waits until the tool has taken it from its pending signals.
+fn press_ctrl_z(tool: Pid) {
+    kill(tool, Signal::SIGTSTP).expect("sent");
+    let status = || std::fs::read_to_string(format!("/proc/{tool}/status")).expect("running");
+    while !status().contains("ShdPnd:\t0000000000000000") {
+        std::thread::yield_now();
+    }
+}
+
+#[test]
+fn a_stop_before_the_report_of_the_start_reaches_the_job() {
+    for is_reconnecting in [false, true] {
+        let daemon = StandIn::new();
+        let plain = daemon.tool(&["run", "--", "make"]);
+        let mut command = Command::new("env");
+        command.arg("--default-signal=TSTP").arg(plain.get_program()).args(plain.get_args());
+        command.process_group(0).stdin(Stdio::null()).stderr(Stdio::null());
+        let mut child = command.spawn().expect("started");
+        let (mut connection, _) = daemon.asked();
+        if is_reconnecting {
+            started(&connection, false);
+            drop(connection);
+            connection = daemon.asked().0;
+        }
+        press_ctrl_z(Pid::from_raw(child.id().cast_signed()));
+        started(&connection, false);
+        connection.socket().set_read_timeout(Some(Duration::from_secs(60))).expect("set");
+        let heard = connection.receive::<RunInput>();
+        child.kill().and_then(|()| child.wait()).expect("ended");
+        let heard = heard.expect("in time").expect("a signal").value;
+        assert!(matches!(heard, RunInput::Signal { signal: libc::SIGSTOP }), "{heard:?}");
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::terminal::{self, Raw};
 use holon_api::inherit::{is_fatal, is_stop, Attributes, Granted};
 use holon_api::request::{RunInput, RunSpec};
 use nix::poll::{poll, PollFd, PollFlags, PollTimeout};
-use nix::sys::signal::{killpg, SigSet, Signal};
+use nix::sys::signal::{kill, killpg, SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::io::IsTerminal;
@@ -84,7 +84,22 @@ struct State {
     awaits_stop: bool,
     /// Whether this process has stopped without waiting for that report.
     has_stopped_early: bool,
+    /// Whether the command may be running, but no signal can reach it yet.
+    is_connecting: bool,
+    /// A stop signal that has arrived meanwhile. If this process stopped alone, the shell would
+    /// call a job stopped that still runs.
+    deferred_stop: Option<Signal>,
     raw: Option<Raw>,
+}
+
+impl State {
+    /// Raises the deferred signal again, because its handling may wait for the calling thread.
+    fn end_connecting(&mut self) {
+        self.is_connecting = false;
+        if let Some(signal) = self.deferred_stop.take() {
+            let _ = kill(nix::unistd::getpid(), signal);
+        }
+    }
 }
 
 impl Control {
@@ -100,6 +115,7 @@ impl Control {
             is_lazy: inherited.descriptors.iter().any(|number| *number <= 2),
             in_background,
             may_lack_terminal: in_background,
+            is_connecting: !spec.detach,
             ..State::default()
         };
         let control = Arc::new(Self {
@@ -133,6 +149,19 @@ impl Control {
         // First: a signal that there is no job for would end us, and leave the terminal raw.
         self.link.has_job(is_relaying);
         self.share_terminal(&mut state);
+        state.end_connecting();
+    }
+
+    /// Output can precede the report of the start, and a signal in response to it is for the job.
+    pub(super) fn has_output(&self) {
+        if self.link.has_output() {
+            self.state.lock().end_connecting();
+        }
+    }
+
+    /// Records that the command still runs, and that this process is connecting to it again.
+    pub(super) fn reconnecting(&self) {
+        self.state.lock().is_connecting = true;
     }
 
     /// Gives the user the terminal back, because the connection has ended.
@@ -140,6 +169,7 @@ impl Control {
         let mut state = self.state.lock();
         (state.raw, state.is_relaying) = (None, false);
         self.link.lost();
+        state.end_connecting();
     }
 
     /// Whether the standard input is this process's to read.
@@ -181,7 +211,7 @@ impl Control {
         if !self.wants_job_control || !is_stop(signal) {
             return;
         }
-        self.link.has_output();
+        self.has_output();
         let mut state = self.state.lock();
         state.awaits_stop = false;
         self.changed.notify_all();
@@ -275,6 +305,7 @@ impl Control {
             libc::SIGCONT => {
                 // The shell has set its own modes if `SIGSTOP` has stopped us.
                 state.raw = None;
+                state.deferred_stop = None;
                 match code {
                     // The daemon wakes us, because the command runs again.
                     libc::SI_QUEUE => self.share_terminal(state),
@@ -283,6 +314,9 @@ impl Control {
             }
             // A command that an older release has started would not withstand it.
             _ if withstands => drop(state.granted.attributes && self.forward(signal)),
+            _ if is_stop(signal) && state.is_connecting => {
+                state.deferred_stop = Signal::try_from(signal).ok();
+            }
             _ if is_stop(signal) && state.granted.job_control && self.forward(signal) => {
                 self.await_stop(state, signal);
             }
