@@ -12,7 +12,9 @@ use crate::support::upgrades::boot_kernel;
 
 /// node2 is drained of two guests and powered off. Both keep running, as does a bystander.
 pub(crate) fn drain(cluster: &mut Cluster) -> Result<()> {
-    let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/drain.out")))?;
+    // The balancer could move a busy counter before `migrate` does.
+    let busy = counting::command("/home/user/drain.out");
+    let job = cluster.run(1, &format!("--no-balance -- {busy}"))?;
     let bystander =
         cluster.run(3, &format!("-- {}", counting::idle_command("/home/user/by.out")))?;
     let id = cluster.find(1, job, "counter")?;
@@ -44,7 +46,7 @@ pub(crate) fn drain(cluster: &mut Cluster) -> Result<()> {
 fn odd_name(cluster: &Cluster) -> Result<(u32, String)> {
     let program = "/home/user/проверка-журнала";
     cluster.sh(1, &format!("cp {PROGRAMS}/counter {program}"))?;
-    let words = format!("-- {}", counting::command_of(program, "/home/user/odd.out"));
+    let words = format!("--no-balance -- {}", counting::command_of(program, "/home/user/odd.out"));
     let job = cluster.run(1, &words)?;
     let id = cluster.find(1, job, "проверка-журнала")?;
     cluster.migrate(&id, 2)?;
@@ -118,7 +120,8 @@ pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &format!("mkdir -m 711 /tmp/of-root && install -d -o user -g user {OWN}"))?;
     let plain = cluster.run(1, &format!("--cwd {OWN} -- sleep 1000"))?;
     let script = format!("sleep 1 until -e \"{OWN}/go\"; fork or exec \"sleep\", 999 + 1");
-    let job = cluster.run(1, &format!("-- perl -e '{script}'"))?;
+    // The balancer could bring the orphan home.
+    let job = cluster.run(1, &format!("--no-balance -- perl -e '{script}'"))?;
     let parent = cluster.find(1, job, "perl")?;
     cluster.migrate(&parent, 2)?;
     cluster.sh(1, &as_user(&format!("touch {OWN}/go")))?;
@@ -126,7 +129,7 @@ pub(crate) fn orphan(cluster: &mut Cluster) -> Result<()> {
     eventually("the parent to exit", SOON, || {
         Ok(cluster.process(1, &parent)?.is_none().then_some(()))
     })?;
-    println!("{}", cluster.sh(1, "clusterctl drain node1 --allow-wait 2>&1")?);
+    println!("{}", cluster.sh(1, "clusterctl drain node1 --no-carry --allow-wait 2>&1")?);
     cluster.sh(1, "tar -tf /var/lib/holon/temporary/$(id -u user)/tmp.tar of-root/own/go")?;
     cluster.sh(1, "clusterctl uncordon node1")?;
     for job in [plain, job] {

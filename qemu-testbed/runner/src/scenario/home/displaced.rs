@@ -12,7 +12,7 @@ use crate::support::nfs::{mount, SHARED};
 /// The working directory of the jobs.
 const WORK: &str = "/home/user/displaced";
 const TEMPORARY: &str = "/tmp/displaced /dev/shm/displaced";
-const DRAIN: &str = "clusterctl drain node1 --allow-wait 2>&1";
+const DRAIN: &str = "clusterctl drain node1 --no-carry --allow-wait 2>&1";
 
 /// Runs shell commands as the user, in the jobs' directory.
 fn in_work(cluster: &Cluster, node: usize, line: &str) -> Result<String> {
@@ -141,7 +141,7 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
     for (words, reason) in refused {
         let job = cluster.run_as_root(1, &format!("--uid user --cwd / {words}"))?;
         cluster.find(1, job, "sleep")?;
-        let said = cluster.sh(2, "clusterctl drain node1 --allow-wait --dry-run")?;
+        let said = cluster.sh(2, "clusterctl drain node1 --no-carry --allow-wait --dry-run")?;
         ensure!(said.contains(reason) && said.contains("power off: no"), "{words}: {said}");
         end(job)?;
     }
@@ -160,7 +160,7 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
     );
     ensure!(!said.contains("restore-failed"), "{said}");
     on_others(&format!("umount -l {dir}"))?;
-    let said = cluster.sh(2, "clusterctl drain node1 --dry-run")?;
+    let said = cluster.sh(2, "clusterctl drain node1 --no-carry --dry-run")?;
     ensure!(said.contains("--allow-wait") && said.contains("power off: no"), "{said}");
     cluster.sh(2, DRAIN)?;
     let wait = waits(cluster, job)?;

@@ -96,7 +96,8 @@ pub(crate) fn nodes(cluster: &mut Cluster) -> Result<()> {
     let revive = |cluster: &mut Cluster, node| {
         cluster.start(node).and_then(|()| mount(cluster, node, SERVER))
     };
-    let worker = Worker::start(cluster, "--restart exec", BALLAST)?;
+    // It survives only if none of its processes is on node2.
+    let worker = Worker::start(cluster, "--no-balance --restart exec", BALLAST)?;
     for step in HALF.of(cluster.seed(), [Step::Copying, Step::Restoring]) {
         let mover = interrupt(cluster, worker.0, 2, step)?;
         cluster.kill(2)?;

@@ -81,7 +81,7 @@ fn displaced(cluster: &Cluster) -> Result<()> {
     cluster.sh(1, "until [ -e /home/user/running ]; do sleep 0.5; done")?;
     let (first, replaced) = (versions(cluster, 1)?, format!("{LIBC} {DATA} {PYTHON}"));
     replace(cluster, 1, &replaced, 1)?;
-    cluster.sh(SERVER, "clusterctl drain node1 --allow-wait")?;
+    cluster.sh(SERVER, "clusterctl drain node1 --no-carry --allow-wait")?;
     waits(cluster, job)?;
     cluster.sh(SERVER, "clusterctl uncordon node1")?;
     returns(cluster, job)?;
