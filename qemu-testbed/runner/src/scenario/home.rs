@@ -73,10 +73,10 @@ fn drain(cluster: &mut Cluster) -> Result<()> {
     // The build must still be running in the drain, and some of the sockets have timeouts.
     let project = Project::shared(cluster)?;
     let job: u32 = cluster.sh(1, &script_on(cluster, 1, "home/sockets.py begin")?)?.parse()?;
-    let build = project.build(cluster, "--portable")?;
     let plan = cluster.sh(2, "clusterctl drain node1 --carry --dry-run")?;
     let phrases = ["expected: safe to power off: yes", "ports that would be on"];
     ensure!(phrases.iter().all(|it| plan.contains(it)), "{plan}");
+    let build = project.build(cluster, "--portable")?;
     let result = cluster.json(2, "drain node1 --carry")?;
     let mut outcomes = result["jobs"].as_array().into_iter().flatten();
     let has_port =

@@ -13,8 +13,8 @@ use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counting;
 use crate::support::postgres::database::{self, Database, Fault};
 use crate::support::released::{has_log, install_new, install_old, is_healthy, take_out, NO_STATE};
-use crate::support::samples;
 use crate::support::writers::{counted, home_of, Writers};
+use crate::support::{samples, soak};
 use crate::ui::Step;
 
 const FINISH: &str = "clusterctl upgrade finish";
@@ -28,11 +28,13 @@ pub(crate) fn build_release() -> Result<()> {
 }
 
 /// A job, a checkpointed job and a service of the old release run through the whole upgrade.
-/// Afterwards the second is rolled back, and the log restarts the first.
+/// Afterwards the second is rolled back, and the log restarts the first. With `--soak`, it also
+/// leaves the samples for a release.
 pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
     install_old(cluster, NO_STATE)?;
     has_log(cluster)?;
-    let job = cluster.run(1, COUNTER)?;
+    // The writers take part in each drain, so this job only has to leave the last old node.
+    let job = cluster.run(cluster.len(), COUNTER)?;
     let writers = Writers::start(cluster)?;
     let mut last = writers.job;
     for node in 1..=cluster.len() {
@@ -44,7 +46,9 @@ pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
             writers.are_protected(cluster)?;
         }
     }
-    samples::collect(cluster)?;
+    if soak::is_on() {
+        samples::collect(cluster)?;
+    }
     writers.finish_job(cluster)?;
     writers.finish_service(cluster)?;
     survives_power_cut(cluster, job)
@@ -112,7 +116,7 @@ pub(crate) fn with_service(cluster: &mut Cluster) -> Result<()> {
 
 fn upgrade_under_load(db: &mut Database<'_>, node: usize) -> Result<()> {
     take_out(db.cluster, node)?;
-    install_new(db.cluster, node, &build::last()?)?;
+    install_new(db.cluster, node)?;
     is_healthy(db.cluster)?;
     has_first_instance(db)
 }
@@ -155,7 +159,7 @@ fn cut_home_off(db: &mut Database<'_>) -> Result<()> {
 fn upgrade(cluster: &mut Cluster, node: usize, jobs: &[u32], last: u32) -> Result<u32> {
     let step = Step::start(format!("upgrade node{node}"));
     take_out(cluster, node)?;
-    install_new(cluster, node, &build::last()?)?;
+    install_new(cluster, node)?;
     is_healthy(cluster)?;
     let last = numbers_follow(cluster, 1, last)?;
     jobs.iter().try_for_each(|job| has_kept_counting(cluster, *job))?;
@@ -176,11 +180,14 @@ fn survives_power_cut(cluster: &mut Cluster, job: u32) -> Result<()> {
     is_healthy(cluster)
 }
 
-/// Moves a home and a process in each direction, while only node1 has the new release.
+/// Moves a process in each direction, while only node1 has the new release. The job's home moves
+/// only with `--soak`, because that of the checkpointed job takes the same way.
 fn moves_both_ways(cluster: &Cluster, job: u32) -> Result<()> {
     for (from, to) in [(2, 1), (1, 2)] {
-        cluster.sh(from, &format!("clusterctl job move {job} --to node{to}"))?;
-        has_kept_counting(cluster, job)?;
+        if soak::is_on() {
+            cluster.sh(from, &format!("clusterctl job move {job} --to node{to}"))?;
+            has_kept_counting(cluster, job)?;
+        }
         let file = "/home/user/mixed.out";
         let counter = cluster.run(from, &format!("-- {}", counting::command(file)))?;
         cluster.migrate(&cluster.find(from, counter, "counter")?, to)?;

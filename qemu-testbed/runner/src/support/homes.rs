@@ -106,14 +106,15 @@ pub(crate) struct Project<'a> {
 
 impl<'a> Project<'a> {
     pub(crate) fn shared(cluster: &Cluster) -> Result<Self> {
-        Self::create(cluster, SHARED, 40)
+        Self::create(cluster, SHARED, 20)
     }
 
     /// `seconds` is the CPU time of a build.
     fn create(cluster: &Cluster, dir: &'a str, seconds: u32) -> Result<Self> {
         let prepare = format!(
-            "cd {dir} && {PROGRAMS}/project project {seconds} && cp -a project local && \
-             cd local && make -j2 $(cat targets) >/dev/null && {DIGEST}"
+            "cd {dir} && {PROGRAMS}/project project {seconds} && plain=$(mktemp -d) && \
+             cp -r project/. $plain && cd $plain && make -j2 $(cat targets) >/dev/null && \
+             {DIGEST} && rm -r $plain"
         );
         cluster.sh(1, &as_user(&prepare)).map(|expected| Self { dir, expected })
     }

@@ -1,15 +1,14 @@
 //! Puts the previous release on the guests, for the scenarios that upgrade from it.
 
-use std::path::PathBuf;
-
 use anyhow::{ensure, Result};
 
 use super::cluster::{eventually, Cluster, SOON};
 use crate::build;
 use crate::build::released::{self, Release};
 use crate::image::template;
-use crate::instance::control::NodeState;
+use crate::instance::control::{Boot, NodeState};
 use crate::instance::ready;
+use crate::node::ssh::Ssh;
 use crate::ui::Step;
 
 pub(crate) const UNLOAD: &str = "systemctl stop holond && \
@@ -25,11 +24,12 @@ pub(crate) fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
 pub(crate) fn install(cluster: &mut Cluster, release: Release, prepare: &str) -> Result<()> {
     let packages = released::packages(release)?;
     let step = Step::start(format!("install release {}", release.name));
-    for node in 1..=cluster.len() {
-        cluster.sh(node, UNLOAD)?;
-        cluster.sh(node, prepare)?;
-    }
-    ready::on_all(cluster.instance(), |own, node| template::install(&own.ssh(node)?, &packages))?;
+    ready::on_all(cluster.instance(), |own, node| {
+        let ssh = own.ssh(node)?;
+        ssh.sh(UNLOAD)?;
+        ssh.sh(prepare)?;
+        template::install(&ssh, &packages)
+    })?;
     ready::start_daemons(cluster.instance())?;
     let version = cluster.json(1, "node list")?["items"][0]["version"].clone();
     ensure!(version == release.cluster_version, "the old module has version {version}");
@@ -39,18 +39,22 @@ pub(crate) fn install(cluster: &mut Cluster, release: Release, prepare: &str) ->
 
 /// Undoes [`install`] with a new cluster of this release. The last node may be in any state.
 pub(crate) fn start_over(cluster: &mut Cluster) -> Result<()> {
-    let (last, packages) = (cluster.len(), build::last()?);
+    let last = cluster.len();
     if cluster.instance().status()?.nodes[last - 1] != NodeState::Off {
         cluster.kill(last)?;
     }
     for node in 1..last {
-        cluster.sh(node, &format!("{UNLOAD} && {NO_STATE}"))?;
+        // The module reports its leaks when it is unloaded.
+        cluster.sh(node, UNLOAD)?;
+        cluster.kill(node)?;
     }
-    for node in 1..last {
-        template::install(&cluster.instance().ssh(node)?, &packages)?;
-        cluster.sh(node, "systemctl start --no-block holond")?;
-    }
-    cluster.start(last)
+    // A fresh disk has this release, and takes far less time than an installation.
+    ready::on_all(cluster.instance(), |own, node| {
+        own.start(node, Boot::Warm)?;
+        ready::booted(own, node, Boot::Warm)
+    })?;
+    ready::start_daemons(cluster.instance())?;
+    (1..=last).try_for_each(|node| cluster.sees_up(node, last))
 }
 
 pub(crate) fn has_log(cluster: &Cluster) -> Result<()> {
@@ -78,8 +82,15 @@ pub(crate) fn take_out(cluster: &Cluster, node: usize) -> Result<()> {
 }
 
 /// Installs this release's packages on a node that was taken out, and lets work in again.
-pub(crate) fn install_new(cluster: &mut Cluster, node: usize, packages: &[PathBuf]) -> Result<()> {
-    template::install(&cluster.instance().ssh(node)?, packages)?;
+pub(crate) fn install_new(cluster: &mut Cluster, node: usize) -> Result<()> {
+    replace_packages(&cluster.instance().ssh(node)?)?;
     ready::start_daemons(cluster.instance())?;
     cluster.sh(node, "sync; clusterctl uncordon $(hostname)").map(drop)
+}
+
+/// Installs this release's packages, apart from the test programs, which the node has kept.
+pub(crate) fn replace_packages(ssh: &Ssh) -> Result<()> {
+    let mut packages = build::last()?;
+    packages.retain(|path| !path.to_string_lossy().contains("/holon-testbed_"));
+    template::install(ssh, &packages)
 }

@@ -1,14 +1,15 @@
 //! Gives a node other versions of its libraries, its kernel and Holon.
 
 use std::path::Path;
+use std::process::Command;
 
 use anyhow::{ensure, Result};
 
 use super::cluster::Cluster;
-use crate::build;
 use crate::image::disk::Image;
 use crate::instance::control::Boot;
 use crate::instance::ready;
+use crate::{build, process};
 
 pub(crate) const LIBC: &str = "/usr/lib/x86_64-linux-gnu/libc.so.6";
 
@@ -42,8 +43,13 @@ pub(crate) fn boot_kernel(
     let release = &image.root.kernel;
     ensure!(cluster.sh(node, "uname -r")? != *release, "this scenario needs another --kernel");
     let modules = format!("usr/lib/modules/{release}");
-    cluster.push(node, &image.root.path.join(&modules), "/usr/lib/modules")?;
-    cluster.sh(node, &format!("mkdir -p /{modules}/updates"))?;
+    // There can be a thousand files, and scp needs several round trips for each.
+    let archive = cluster.instance().config.file(node, "modules.tar");
+    let mut pack = Command::new("tar");
+    process::output(pack.arg("-cf").arg(&archive).arg("-C").arg(&image.root.path).arg(&modules))?;
+    cluster.push(node, &archive, "/var/tmp/modules.tar")?;
+    let unpack = "tar --no-same-owner -xf /var/tmp/modules.tar -C / && rm /var/tmp/modules.tar";
+    cluster.sh(node, &format!("{unpack} && mkdir -p /{modules}/updates"))?;
     cluster.push(node, module, &format!("/{modules}/updates/holon.ko"))?;
     cluster.sh(node, "sync")?;
     cluster.kill(node)?;

@@ -2,7 +2,6 @@
 
 use anyhow::{ensure, Result};
 
-use crate::build;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::packages;
 use crate::support::released::{self, has_log, install_new, is_healthy, take_out, NO_STATE};
@@ -24,7 +23,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(node, "date +%s >/run/began")?;
     }
     take_out(cluster, 2)?;
-    install_new(cluster, 2, &build::last()?)?;
+    install_new(cluster, 2)?;
     for (kind, size) in [("ext4", "20M"), ("xfs", "310M")] {
         let options = format!("--mirror node1,node2 --size {size} --format {kind}");
         cluster.sh(1, &format!("clusterctl volume create {kind} {options}"))?;

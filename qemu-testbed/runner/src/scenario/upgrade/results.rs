@@ -10,14 +10,14 @@
 use anyhow::{ensure, Context, Result};
 use serde_json::Value;
 
-use crate::build;
-use crate::image::template;
 use crate::instance::control::Boot;
 use crate::instance::ready;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::ledger::{is_protected, reaches};
 use crate::support::outsider::{authorize, revoke};
-use crate::support::released::{has_log, install_old, is_healthy, NO_STATE, UNLOAD};
+use crate::support::released::{
+    has_log, install_old, is_healthy, replace_packages, NO_STATE, UNLOAD,
+};
 use crate::ui::Step;
 
 const TOP: &str = "/home/user/upgrade";
@@ -53,11 +53,12 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let left = leave(cluster)?;
     step.done();
 
-    let (step, new) = (Step::start("upgrade all nodes"), build::last()?);
-    for node in 1..=cluster.len() {
-        template::install(&cluster.instance().ssh(node)?, &new)?;
-        cluster.sh(node, "sync")?;
-    }
+    let step = Step::start("upgrade all nodes");
+    ready::on_all(cluster.instance(), |own, node| {
+        let ssh = own.ssh(node)?;
+        replace_packages(&ssh)?;
+        ssh.sh("sync").map(drop)
+    })?;
     ready::start_daemons(cluster.instance())?;
     step.done();
 
