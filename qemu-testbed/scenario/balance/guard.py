@@ -7,7 +7,7 @@ import socket
 import sys
 
 from guard_calls import machine
-from stage import AS_USER, Actor, eventually, job, process, sh
+from stage import AS_USER, DEFAULT_RUN, Actor, eventually, job, process, sh
 
 STAYING = ["commands()", "relatives()", "connects(port)", "event_loop()", "locked_mapping()",
            "progress_report()", "reloads()", "with_daemon(False, os.getuid)"]
@@ -75,7 +75,7 @@ def check_sysinfo(actor: Actor) -> None:
 def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (5000, 5000))
     sh(f"rm -rf /var/tmp/guard && {AS_USER} mkdir /var/tmp/guard")
-    server, actor = socket.create_server(("127.0.0.1", 0)), job("node2")
+    server, actor = socket.create_server(("127.0.0.1", 0)), job("node2", DEFAULT_RUN)
     actor(f"sys.path.append({os.path.dirname(os.path.abspath(__file__))!r})")
     actor(f"from guard_calls import *; port = {server.getsockname()[1]}")
     actor("os.chdir('/var/tmp/guard')")

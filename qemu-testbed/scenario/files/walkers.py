@@ -3,7 +3,7 @@ import fcntl
 import os
 import subprocess
 
-from stage import AS_USER, process, sh
+from stage import AS_USER, RUN, process, sh
 
 DIR = "/tmp/walked"
 PIPE_LEN = 4096
@@ -23,7 +23,7 @@ def output(command: str, nodes: list[str]) -> bytes:
     lay_out()
     ours, its = os.pipe()
     fcntl.fcntl(ours, fcntl.F_SETPIPE_SZ, PIPE_LEN)
-    child = subprocess.Popen(f"{AS_USER} clusterctl run -- {command}".split(), cwd="/tmp",
+    child = subprocess.Popen(f"{AS_USER} {RUN} {command}".split(), cwd="/tmp",
                              stdin=subprocess.DEVNULL, stdout=its)
     os.close(its)
     with open(ours, "rb") as pipe:

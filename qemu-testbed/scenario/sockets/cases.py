@@ -4,7 +4,7 @@ import os
 import sys
 
 from runner import case, main
-from stage import IS_DEBUG, Actor, Stage, eventually, process, sh
+from stage import DEFAULT_RUN, IS_DEBUG, Actor, Stage, eventually, process, sh
 
 HELPERS = """
 import select, threading, time
@@ -614,4 +614,4 @@ def drain_names_the_sockets_that_stay(s: Stage) -> None:
     s.third.move("node3")
 
 
-main(sys.argv[1:], pins=True)
+main(sys.argv[1:], pins=True, start=DEFAULT_RUN)

@@ -3,7 +3,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from stage import ACTOR, RUN, Actor
+from stage import ACTOR, DEFAULT_RUN, Actor
 
 PING_GROUPS = Path("/proc/sys/net/ipv4/ping_group_range")
 
@@ -14,7 +14,7 @@ class RootActor(Actor):
     def __init__(self) -> None:
         self.mark, self.node, self.code = os.urandom(8).hex(), "", ""
         self.child = subprocess.Popen(
-            f"{RUN} python3 {ACTOR} {self.mark}".split(), cwd="/",
+            f"{DEFAULT_RUN} python3 {ACTOR} {self.mark}".split(), cwd="/",
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
         self("if os.getsid(0) != os.getpid(): os.setsid()")
 

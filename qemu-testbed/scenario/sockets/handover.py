@@ -4,7 +4,7 @@ import resource
 import socket
 from pathlib import Path
 
-from stage import IS_DEBUG, PATIENCE_S, Actor, eventually, job, sh
+from stage import DEFAULT_RUN, IS_DEBUG, PATIENCE_S, Actor, eventually, job, sh
 
 CONNECTIONS = 1000
 REQUESTS_MAX = 16
@@ -49,7 +49,7 @@ def calls() -> list[int]:
 
 def handover() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (2048, 2048))
-    server = job("")
+    server = job("", DEFAULT_RUN)
     server(SERVER)
     address = server.ask("listener.getsockname()")
     server.begin(f"accept({CONNECTIONS})")
@@ -89,7 +89,7 @@ def is_traced(actor: Actor, event: str) -> bool:
 
 def gains_hook() -> None:
     """A job that was exempt on both nodes is guarded on node2, where it listens at home."""
-    actor = job("")
+    actor = job("", DEFAULT_RUN)
     actor(THREAD)
     actor(f"in_thread(lambda: int(get({PROBED!r})))", 0)
     actor.move("node2")
@@ -100,7 +100,7 @@ def gains_hook() -> None:
 
 def exemption() -> None:
     outside, guest = Actor("python3"), Actor("clusterctl run --no-balance -- python3")
-    at_home = job("")
+    at_home = job("", DEFAULT_RUN)
     at_home(THREAD)
     guest("import socket; links = []")
     for index, actor in enumerate((outside, at_home)):

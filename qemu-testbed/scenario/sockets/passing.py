@@ -3,7 +3,7 @@ as for files/cases.py."""
 import sys
 
 from runner import case, main
-from stage import Actor, Stage, process
+from stage import DEFAULT_RUN, Actor, Stage, process
 
 HELPERS = """
 from socket import *
@@ -194,4 +194,4 @@ def rare_calls_give_the_result_of_the_home(s: Stage) -> None:
     s.comes_back(s.far)
 
 
-main(sys.argv[1:])
+main(sys.argv[1:], start=DEFAULT_RUN)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from far_client import FarSocket, agent
-from stage import PATIENCE_S, eventually, job, sh
+from stage import DEFAULT_RUN, PATIENCE_S, eventually, job, sh
 
 FLAG = Path("/var/tmp/count-waits")
 WAITING = Path("/var/tmp/servers-waiting")
@@ -233,7 +233,7 @@ def node_lost() -> None:
 
 
 with agent():
-    server = job("")
+    server = job("", DEFAULT_RUN)
     server(SERVER)
     port = server.ask("listener.getsockname()[1]")
     server.move("node2")

@@ -3,10 +3,11 @@ then with two of them on other nodes. Balanced jobs get only the second run."""
 import time
 from collections.abc import Callable
 
-from stage import BALANCED, Stage, sh
+from stage import BALANCED, RUN, SOAK, Stage, sh
 
 Case = Callable[[Stage], None]
 CASES: dict[str, Case] = {}
+CONTROL_PARTS = 3
 
 
 def case(function: Case) -> Case:
@@ -41,16 +42,22 @@ def select(words: list[str]) -> list[str]:
     return [name for name in CASES if name not in named][part - 1::parts]
 
 
-def main(words: list[str], pins: bool = False) -> None:
-    """With `pins`, the balancer cannot move an actor during the run at home."""
-    stage, names = Stage(), select(words)
+def main(words: list[str], pins: bool = False, start: str = RUN) -> None:
+    """With `pins`, the balancer cannot move an actor during the run at home. If the words begin
+    with `--seed N`, that run has only the part of the cases that the seed chooses."""
+    controls = slice(None)
+    if words[:1] == ["--seed"]:
+        if not SOAK:
+            controls = slice(int(words[1]) % CONTROL_PARTS, None, CONTROL_PARTS)
+        words = words[2:]
+    stage, names = Stage(start), select(words)
     if BALANCED:
         run_balanced(stage, names)
     else:
         pinned = (stage.far, stage.third) if pins else ()
         for actor in pinned:
             actor("home_pin = pin().detach()")
-        for name in names:
+        for name in names[controls]:
             run(stage, name, "at home")
         for actor in pinned:
             actor("os.close(home_pin)")

@@ -12,15 +12,18 @@ AS_USER = "setpriv --reuid user --regid user --init-groups"
 # In a balanced job the system call guard may take an actor home at any time. Every result must
 # then be the home's, including those in which other jobs are documented to differ.
 BALANCED = "BALANCED" in os.environ
-RUN = "clusterctl run --balance --" if BALANCED else "clusterctl run --"
+RUN = "clusterctl run --balance --" if BALANCED else "clusterctl run --no-balance --"
+# For scripts that test the packaged defaults, and know which calls take an actor home.
+DEFAULT_RUN = "clusterctl run --"
 REFUSED = 5
 PLACE_TRIES = 8
 TIMESCALE = int(Path("/etc/holon/nodes.toml").read_text().split("timescale = ")[1].split()[0])
 PATIENCE_S = 30 * TIMESCALE
 IS_DEBUG = os.uname().release.endswith(("-holon-debug", "-holon-lockdep"))
+SOAK = "SOAK" in os.environ
 # The moves of a real program. One round has each kind of move once: from the home, between other
 # nodes, back home, and to a known node.
-ROUNDS = 3 if "SOAK" in os.environ else 1
+ROUNDS = 3 if SOAK else 1
 ROUTE = ["node2", "node3", "node1"] * ROUNDS + ["node2"]
 
 
@@ -95,8 +98,8 @@ def assert_refused(actor: Actor, pid: int, words: str) -> None:
     assert result.returncode == REFUSED and words in said, said
 
 
-def job(node: str) -> Actor:
-    return Actor(f"{RUN} python3", node)
+def job(node: str, start: str = RUN) -> Actor:
+    return Actor(f"{start} python3", node)
 
 
 def placed() -> Actor:
@@ -117,8 +120,8 @@ def placed() -> Actor:
 
 
 class Stage:
-    def __init__(self) -> None:
-        self.home, self.far, self.third = Actor("python3"), job("node2"), job("node3")
+    def __init__(self, start: str = RUN) -> None:
+        self.home, self.far, self.third = Actor("python3"), job("node2", start), job("node3", start)
         self.is_spread = False
         self.dir = ""
 

@@ -4,7 +4,7 @@ import signal
 import sys
 
 from runner import case, main
-from stage import Stage, eventually, process, sh
+from stage import DEFAULT_RUN, Stage, eventually, process, sh
 
 ROUTE = ("node2", "node3", "node1", "node3")
 
@@ -98,4 +98,4 @@ def a_parent_that_waits_late_learns_of_the_stop(s: Stage) -> None:
     s.far("os.kill(child, signal.SIGKILL), change()", (None, (CLD_KILLED, signal.SIGKILL)))
 
 
-main(sys.argv[1:])
+main(sys.argv[1:], start=DEFAULT_RUN)

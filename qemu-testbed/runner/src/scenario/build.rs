@@ -18,7 +18,7 @@ const BUILD: Duration = Duration::from_secs(900);
 pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
     let before = placed(cluster)?;
-    let job = start(cluster)?;
+    let job = start(cluster, "")?;
     cluster.ended(1, job, BUILD)?;
     check(cluster, &wanted)?;
     let after = placed(cluster)?;
@@ -49,7 +49,8 @@ pub(crate) fn on_different_cpus(cluster: &mut Cluster) -> Result<()> {
 pub(crate) fn node_killed(cluster: &mut Cluster) -> Result<()> {
     let wanted = local_digest(cluster)?;
     let trap = Trap::set(cluster, 3)?;
-    let job = start(cluster)?;
+    // A compiler that the balancer has moved to that node would not run again.
+    let job = start(cluster, "--no-balance")?;
     trap.has_caught_a_compiler()?;
     cluster.kill(3)?;
     cluster.ended(1, job, BUILD)?;
@@ -61,11 +62,11 @@ pub(crate) fn node_killed(cluster: &mut Cluster) -> Result<()> {
     cluster.start(3)
 }
 
-fn start(cluster: &Cluster) -> Result<u32> {
+fn start(cluster: &Cluster, options: &str) -> Result<u32> {
     cluster.sh(1, &as_user(FRESH))?;
     let script = "cd build && make -j6 $(cat targets) >../build.log 2>&1; \
                   echo $? >../build.status";
-    cluster.run(1, &format!("-- sh -c {}", quote(script)))
+    cluster.run(1, &format!("{options} -- sh -c {}", quote(script)))
 }
 
 fn check(cluster: &Cluster, wanted: &str) -> Result<()> {

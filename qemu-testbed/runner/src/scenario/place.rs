@@ -1,5 +1,5 @@
 //! Scenarios for the default list of exec placement: when compilers leave their home, and under
-//! which build tools.
+//! which build tools. They count the programs that leave, so most of their jobs are not balanced.
 
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ impl Project {
     /// Starts a build of gated sources, and returns its job and the nodes of its two compilers.
     fn start_gated(&self, cluster: &Cluster, compiler: &str) -> Result<(u32, Vec<String>)> {
         self.sh(cluster, "rm gate; mkfifo gate")?;
-        let job = self.start(cluster, "")?;
+        let job = self.start(cluster, "--no-balance")?;
         let nodes = eventually("two compilers", SOON * 3, || {
             let mut all = cluster.processes(1)?;
             all.retain(|it| {
@@ -121,7 +121,7 @@ fn by_need(cluster: &mut Cluster) -> Result<()> {
         "{SOURCES}; mkfifo next; make -s a.o b.o || echo failed; echo ready; read x <next; \
          {FILL_HOME}; gcc -c a.c -o c.o && cmp a.o c.o || echo failed; :>go; wait; echo ok"
     );
-    let job = Resting::start(cluster, &script)?;
+    let job = Resting::start_with(cluster, "--no-balance", &script)?;
     ensure!(count(cluster, job.job, "placed")? == 0, "a lone compiler was placed");
     for node in 2..=cluster.len() {
         let socket = format!("test -S /run/holon/jobs/{}.0.sock", job.job);
@@ -139,7 +139,7 @@ fn lto(cluster: &mut Cluster) -> Result<()> {
     let build = "gcc -flto=2 -flto-partition=1to1 -frandom-seed=1 a.c b.c -o result";
     let project = Project { dir: "/home/user/lto", build };
     project.create(cluster, SOURCES)?;
-    let job = project.start(cluster, "")?;
+    let job = project.start(cluster, "--no-balance")?;
     project.finish(cluster, job)?;
     let placed = count(cluster, job, "placed")?;
     ensure!((4..=5).contains(&placed), "{placed} programs were placed instead of 4 or 5");
@@ -157,7 +157,8 @@ fn cargo(cluster: &mut Cluster) -> Result<()> {
     let build = "cargo build -q --offline --release -j2 && cat target/release/deps/*.rlib >result";
     let project = Project { dir: "/home/user/crates", build };
     project.create(cluster, sources)?;
-    project.spreads(cluster, "--balance", 2)?;
+    // The home is filled with as many programs as `nproc` counts.
+    project.spreads(cluster, "--balance --node-cpus", 2)?;
     project.remove(cluster)
 }
 
@@ -166,7 +167,7 @@ fn ninja(cluster: &mut Cluster) -> Result<()> {
     unpack(cluster, "clang-19 ninja-build")?;
     let project = Project { dir: "/home/user/ninja", build: "clang-19 --version && ninja -j2" };
     project.create(cluster, &format!("{SOURCES}; {NINJA}; {GATED}"))?;
-    project.spreads(cluster, "", 2)?;
+    project.spreads(cluster, "--no-balance", 2)?;
     node_killed(cluster, &Project { build: "ninja -j2", ..project })
 }
 

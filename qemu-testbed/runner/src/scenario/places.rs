@@ -252,6 +252,7 @@ fn mounts(cluster: &Cluster) -> Result<()> {
         let said = cluster.sh(1, "cat /srv/later/file 2>/dev/null || true")?;
         Ok((said == "there\ndone").then_some(()))
     })?;
+    cluster.sees_on(1, &id, 2)?;
     cluster.sh(1, "rmdir /run/lock/places && rm /dev/shm/places")?;
     cluster.sh(1, &format!("clusterctl job kill {job}"))?;
     cluster.ended(1, job, SOON)?;
@@ -265,15 +266,17 @@ pub(crate) fn at_home_first(cluster: &mut Cluster) -> Result<()> {
         "(until [ -e busy ]; do sleep 1; done; exec ./cc1 -c 'echo placed; {REPORT}') & \
          echo ready; until [ -e back ]; do sleep 1; done; {COMPILER}; {FILL_HOME}; :>busy; wait"
     );
-    let job = Resting::start(cluster, &script)?;
+    // In a balanced job, the moves would pin the shell to its home.
+    let job = Resting::start_with(cluster, "--no-balance", &script)?;
     job.travel("2 1")?;
     job.says(":>back", "placed")?;
     let nodes = compilers(cluster, job.job)?;
     ensure!(nodes.len() == 2 && nodes[0] == "node1", "the programs run on {nodes:?}");
     job.says(":>go", "ok")?;
     cluster.ended(1, job.job, SOON)?;
-    let job = Resting::start(
+    let job = Resting::start_with(
         cluster,
+        "--no-balance",
         &format!("ipcmk -Q; {COMPILER}; {FILL_HOME}; ./cc1 -c '{REPORT}'"),
     )?;
     all_on_node1(cluster, job.job)?;

@@ -31,7 +31,9 @@ pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
     let available =
         cluster.sh(1, "awk '/^MemAvailable/ { print int($2 / 1024) }' /proc/meminfo")?;
     let idle_mib = available.parse::<u64>()?.saturating_sub(FREE_MIB);
-    let idle = Swapped::begin_of(cluster, "/home/user/pressure.out", idle_mib)?;
+    // The balancer would relieve the node, so neither this job nor the builds are balanced.
+    let idle =
+        Swapped::begin_with(cluster, 1, "/home/user/pressure.out", idle_mib, "--no-balance")?;
     let is_debug = image::kernel() == Kernel::Debug;
     let lasts = if is_debug { LASTS_DEBUG } else { LASTS };
     let before = evicted(cluster)?;
@@ -65,7 +67,7 @@ fn round(cluster: &Cluster, may_fail: bool) -> Result<bool> {
     cluster.sh(1, &as_user(&format!("{FRESH} && rm -f go build.status && mkfifo go")))?;
     let make = quote("t=$(cat targets); read -r x <../go; exec make -k -j8 $t");
     let script = format!("cd build && dash -c {make} >../build.log 2>&1; echo $? >../build.status");
-    let job = cluster.run(1, &format!("-- sh -c {}", quote(&script)))?;
+    let job = cluster.run(1, &format!("--no-balance -- sh -c {}", quote(&script)))?;
     // The pipe opens when the builder waits at it.
     let inject = if may_fail { fail_allocations() } else { "true".into() };
     cluster.sh(1, &format!("exec 3>/home/user/go && {inject} && echo go >&3"))?;

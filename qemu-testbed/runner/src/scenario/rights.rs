@@ -24,7 +24,8 @@ fn given_up(cluster: &mut Cluster, user: &str) -> Result<()> {
         "cd {DIR}; {PROGRAMS}/rights {user} >>out & p=$!; exec 3<>go; \
          while read x <&3; do kill -$x $p; done; wait $p"
     );
-    let job = cluster.run_as_root(1, &format!("-- sh -c '{script}'"))?;
+    // In a balanced job, a call that gives rights up could run at home.
+    let job = cluster.run_as_root(1, &format!("--no-balance -- sh -c '{script}'"))?;
     let id = cluster.find(1, job, "rights")?;
     let all = line(cluster, "0")?;
     cluster.migrate(&id, 2)?;
@@ -88,7 +89,8 @@ pub(crate) fn from_home(cluster: &mut Cluster) -> Result<()> {
                    mkfifo -m 666 go let-go && : >out && chmod 666 out";
     cluster.sh(1, &prepare.replace("DIR", DIR))?;
     let line = "exec 3<>go; while read x <&3; do eval \"$x\"; done >>out 2>&1";
-    let job = cluster.run(1, &format!("--cwd {DIR} -- sh -c '{line}'"))?;
+    // In a balanced job, the shell would go home together with each set-id program.
+    let job = cluster.run(1, &format!("--no-balance --cwd {DIR} -- sh -c '{line}'"))?;
     let id = cluster.find(1, job, "sh")?;
     let say = |line: &str| cluster.sh(1, &format!("cd {DIR} && : >out && echo '{line}' >go"));
     let said = |wanted: &str| {

@@ -88,7 +88,8 @@ fn start(cluster: &Cluster, name: &str) -> Result<(u32, String)> {
         "{first}mkfifo go.{name}; {PROGRAMS}/about odd ./{name} tell {name}.out & p=$!; \
          exec 3<>go.{name}; while read x <&3; do kill -$x $p; done"
     );
-    let job = cluster.run(1, &format!("--cwd {DIR} -- sh -c '{script}'"))?;
+    // The program is a subreaper, which a balanced job does not place.
+    let job = cluster.run(1, &format!("--no-balance --cwd {DIR} -- sh -c '{script}'"))?;
     Ok((job, cluster.find(1, job, name)?))
 }
 

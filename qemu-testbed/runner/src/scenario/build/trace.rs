@@ -38,7 +38,8 @@ fn from_the_start(cluster: &Cluster) -> Result<()> {
 fn moved_process(cluster: &Cluster) -> Result<()> {
     // Each round creates and removes a directory, which needs the home.
     let script = "import os\nwhile True: os.mkdir('traced'); os.rmdir('traced')";
-    let job = cluster.run(1, &format!("-- python3 -c {}", quote(script)))?;
+    // The program is busy, and has to be seen at home first.
+    let job = cluster.run(1, &format!("--no-balance -- python3 -c {}", quote(script)))?;
     let id = cluster.find(1, job, "python3")?;
 
     let stranger = "setpriv --reuid 1234 --regid holon --clear-groups";

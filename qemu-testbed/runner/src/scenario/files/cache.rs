@@ -24,11 +24,12 @@ const DIR: &str = "/var/tmp/contents";
 const JOB_MAX: Duration = Duration::from_secs(600);
 const MB: u64 = 1 << 20;
 
-/// Runs a shell command in a new job of the user's on [`NODE`], and returns its output.
+/// Runs a shell command in a new job of the user's on [`NODE`], and returns its output. A
+/// balanced job could go home, and read its files there.
 fn in_new_job(cluster: &Cluster, line: &str) -> Result<String> {
     let script = format!("cd {DIR}; until [ -e go ]; do :; done; ({line}) >out 2>&1");
     cluster.sh(HOME, &format!("rm -f {DIR}/go {DIR}/out"))?;
-    let job = cluster.run(HOME, &format!("-- sh -c {}", quote(&script)))?;
+    let job = cluster.run(HOME, &format!("--no-balance -- sh -c {}", quote(&script)))?;
     cluster.migrate(&cluster.find(HOME, job, "sh")?, NODE)?;
     cluster.sh(HOME, &format!(": >{DIR}/go"))?;
     cluster.ended(HOME, job, JOB_MAX)?;

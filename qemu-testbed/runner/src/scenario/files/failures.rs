@@ -66,7 +66,8 @@ fn revoked(cluster: &mut Cluster) -> Result<()> {
                    m = mmap.mmap(os.open('fenced', os.O_RDWR), 0)\n\
                    while True: m[0] = 97";
     cluster.sh(1, &as_user("rm -f fenced.go; printf .. >fenced"))?;
-    let job = cluster.run(1, &format!("-- python3 -IS -c {}", quote(program)))?;
+    // The busy program has to stay at home until it is moved, and then on node2.
+    let job = cluster.run(1, &format!("--no-balance -- python3 -IS -c {}", quote(program)))?;
     cluster.migrate(&cluster.find(1, job, "python3")?, 2)?;
     cluster.sh(1, &as_user(": >fenced.go"))?;
     let content = |cluster: &Cluster| cluster.sh(1, "cat /home/user/fenced");

@@ -114,7 +114,8 @@ const NO_OPTIONS: [&str; 5] = [
 type Report = BTreeMap<(String, String, String), String>;
 
 pub(crate) fn all_fields(cluster: &mut Cluster) -> Result<()> {
-    let job = Resting::start(cluster, &format!("exec {PROGRAMS}/report"))?;
+    // In a balanced job, a rare `prctl` option could take the program home before it reports.
+    let job = Resting::start_with(cluster, "--no-balance", &format!("exec {PROGRAMS}/report"))?;
     // The first report itself touches the stack and the buffer.
     ask(&job)?;
     let mut before = ask(&job)?;

@@ -2,12 +2,20 @@
 
 use anyhow::{Context, Result};
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, PROGRAMS};
+use crate::support::resting::Resting;
 use crate::support::restored::{child_of, play, start, youngest};
+
+/// Starts a case that is busy, or whose calls could take it home in a balanced job.
+fn unbalanced<'a>(cluster: &'a Cluster, case: &str) -> Result<Resting<'a>> {
+    Resting::start_with(cluster, "--no-balance", &format!("exec {PROGRAMS}/restored {case}"))
+}
 
 /// Threads that read the clock all the time never get a value that mixes the clocks of two nodes.
 pub(crate) fn clock(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "vdso", "2 1 2 3 1 3 2 1")
+    let job = unbalanced(cluster, "vdso")?;
+    job.travel("2 1 2 3 1 3 2 1")?;
+    job.finish().map(drop)
 }
 
 /// Descriptors keep their flags, including `O_PATH` and what tells the ends of `pipe` apart.
@@ -40,7 +48,7 @@ pub(crate) fn usage(cluster: &mut Cluster) -> Result<()> {
 /// Signals to its former group reach only the descendants that have stayed in it, on every node.
 pub(crate) fn groups(cluster: &mut Cluster) -> Result<()> {
     for case in ["group", "session"] {
-        let job = start(cluster, case)?;
+        let job = unbalanced(cluster, case)?;
         let child = child_of(cluster, &job)?;
         cluster.migrate(&child, 2)?;
         job.says(":>away", "left")?;
@@ -48,7 +56,7 @@ pub(crate) fn groups(cluster: &mut Cluster) -> Result<()> {
         job.finish().with_context(|| format!("case {case}"))?;
     }
     for case in ["split-group", "split-session"] {
-        let job = start(cluster, case)?;
+        let job = unbalanced(cluster, case)?;
         let child = youngest(cluster, &job)?.nth(1).context("the job has only one process")?;
         cluster.migrate(&child, 2)?;
         job.says(":>away", "left")?;
@@ -64,7 +72,7 @@ pub(crate) fn groups(cluster: &mut Cluster) -> Result<()> {
 
 /// A process that has counted the CPUs of a small node stays on those numbers on a large one.
 pub(crate) fn more_cpus(cluster: &mut Cluster) -> Result<()> {
-    let job = start(cluster, "cpus")?;
+    let job = unbalanced(cluster, "cpus")?;
     job.travel("2")?;
     job.says(":>away", "counted")?;
     job.travel("1 2 1")?;

@@ -90,7 +90,8 @@ struct Pool<'a> {
 
 impl<'a> Pool<'a> {
     fn start(cluster: &'a Cluster, mib: u64) -> Result<Self> {
-        let job = cluster.run(1, &format!("-- {PROGRAMS}/prefork {mib}"))?;
+        // The workers outnumber the CPUs, and a move by the balancer would send further pages.
+        let job = cluster.run(1, &format!("--no-balance -- {PROGRAMS}/prefork {mib}"))?;
         let mut pool = Self { cluster, job, ids: Vec::new() };
         pool.reported(0)?;
         pool.ids = eventually("the parent and its workers", SOON, || {
