@@ -3,9 +3,10 @@ files. Usage as for cases.py."""
 import sys
 
 from runner import case, main
-from stage import Stage, assert_refused, eventually
+from stage import SOAK, Stage, assert_refused, eventually
 
 ROUTE = ("node3", "node1", "node2")
+WAY_BACK = ("node1", "node3", "node2") if SOAK else ()
 
 HELPERS = """
 import threading, time
@@ -61,7 +62,7 @@ def no_rival_gets_a_held_lock(s: Stage) -> None:
     s.far("held = {kind: open(kind, 'r+b', 0) for kind in KINDS}")
     s.far("for kind in KINDS: take(kind, held[kind]); held[kind].seek(1)")
     s.home(RIVAL)
-    s.tour(*ROUTE, "node1", "node3")
+    s.tour(*ROUTE, *WAY_BACK)
     s.home("is_over = True")
     s.home("taken()", set())
     s.far("[(it.tell(), os.readlink(f'/proc/self/fd/{it.fileno()}')) for it in held.values()]",
@@ -160,7 +161,7 @@ def writable_mapping_loses_no_store(s: Stage) -> None:
     begin(s)
     s.far(COUNTER)
     eventually("a store", lambda: s.far.ask("m[0]"))
-    s.tour(*ROUTE, "node1", "node3", "node2")
+    s.tour(*ROUTE, *WAY_BACK)
     s.far("f'{os.getcwd()}/m\\n'.encode() in get('/proc/self/maps')", True)
     s.home("with open('m') as f: take('flock', f)", "EAGAIN")
     s.far("m[1] = 1")

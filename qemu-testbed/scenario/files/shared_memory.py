@@ -5,9 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from runner import case, main
-from stage import Stage, assert_refused, eventually, process, sh
+from stage import ROUTE, Stage, assert_refused, eventually, process, sh
 
-ROUTE = ("node2", "node3", "node1", "node3", "node2")
 LARGE = 64 << 20
 
 # A child keeps checking and advancing a counter that is spread over the memory `m`.

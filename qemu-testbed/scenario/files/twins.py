@@ -1,5 +1,6 @@
-"""twins.py TURNS SEED…: actors take turns at calls that a seed chooses. What each call gives must
-be the same whether all are at home, two are moved, or one of these is placed instead."""
+"""twins.py TURNS SEED… [--moved]: actors take turns at calls that a seed chooses. What each call
+gives must be the same whether all are at home, two are moved, or one of these is placed instead.
+`--moved` leaves the last of these runs out."""
 import random
 import sys
 
@@ -123,7 +124,8 @@ def compare(stage: Stage, how: str, controls: dict[int, list[tuple]]) -> None:
             assert got == wanted, f"seed {seed}, turn {turn}. At home:\n{before}\n{how}:\n{got!a}"
 
 
-def main(turns: int, *seeds: int) -> None:
+def main(words: list[str]) -> None:
+    turns, *seeds = (int(word) for word in words if word != "--moved")
     stage = Stage()
     controls = {seed: play(stage, seed, turns) for seed in seeds}
     stage.spread()
@@ -132,11 +134,12 @@ def main(turns: int, *seeds: int) -> None:
     compare(stage, "moved", controls)
     sh(f"rm {SPREAD}")
     assert any(stayed_away) or not BALANCED, "no actor has done its work away from home"
-    stage.far.end()
-    stage.far = placed()
-    compare(stage, "placed", controls)
+    if "--moved" not in words:
+        stage.far.end()
+        stage.far = placed()
+        compare(stage, "placed", controls)
     for actor in stage.all():
         actor.end()
 
 
-main(*map(int, sys.argv[1:]))
+main(sys.argv[1:])

@@ -10,19 +10,20 @@ use holon_simkit::Rng;
 
 use crate::support::cluster::Cluster;
 use crate::support::files::{as_visitor, end_visitor, twins, unprotected, visitor};
+use crate::support::sample::HALF;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with};
 use crate::switch::Faults;
 
 pub(crate) const ALL: &[Scenario] = &[
     long("files-twins", short_twins),
-    long("files-cases", |cluster| play(cluster, "files/cases.py")),
-    long("files-coherence", |cluster| unprotected(cluster, || play(cluster, "files/coherence.py"))),
+    long("files-cases", |cluster| cases(cluster, "cases.py")),
+    long("files-coherence", |cluster| unprotected(cluster, || cases(cluster, "coherence.py"))),
     long("files-shortcuts", |cluster| play(cluster, "files/shortcuts.py")),
     long("files-events", |cluster| play(cluster, "files/events.py")),
     long("files-locks", |cluster| play(cluster, "files/locks.py")),
     long("files-shared-memory", |cluster| play(cluster, "files/shared_memory.py")),
-    long("files-process-state", |cluster| play(cluster, "files/process_state.py")),
+    long("files-process-state", |cluster| cases(cluster, "process_state.py")),
     long("files-long-twins", |cluster| play(cluster, &twins(cluster, 1000, 2..8))),
     long("files-twins-faults", twins_with_faults),
     quick("files-strangers", strangers),
@@ -34,6 +35,11 @@ pub(crate) const ALL: &[Scenario] = &[
 /// A little longer than a lease, at the testbed's time scale.
 const OUTAGE: Duration = Duration::from_secs(5);
 
+/// Runs all cases of a script away from home. The seed chooses those that first run at home.
+fn cases(cluster: &Cluster, script: &str) -> Result<()> {
+    play(cluster, &format!("files/{script} --seed {}", cluster.seed()))
+}
+
 /// The last actor is placed as its job's first exec, usually before the job's record is replicated.
 fn short_twins(cluster: &mut Cluster) -> Result<()> {
     let refusals = |cluster: &Cluster| -> Result<Vec<String>> {
@@ -41,7 +47,8 @@ fn short_twins(cluster: &mut Cluster) -> Result<()> {
         [2, 3].into_iter().map(|node| cluster.sh(node, count)).collect()
     };
     let before = refusals(cluster)?;
-    play(cluster, &twins(cluster, 300, 0..2))?;
+    // One game is on the disk, and the other on tmpfs.
+    play(cluster, &twins(cluster, 300, HALF.of(cluster.seed(), 0..2)))?;
     ensure!(refusals(cluster)? == before, "a node has refused a program of a new job");
     Ok(())
 }
@@ -49,7 +56,7 @@ fn short_twins(cluster: &mut Cluster) -> Result<()> {
 /// Links are cut and nodes are paused for longer than a lease's term, but not for a whole session.
 fn twins_with_faults(cluster: &mut Cluster) -> Result<()> {
     let mut rng = Rng::new(cluster.seed());
-    let words = twins(cluster, 600, 0..2);
+    let words = format!("{} --moved", twins(cluster, 600, 0..2));
     play_with(cluster, &words, "/var/tmp/twins-spread", |cluster| {
         let (node, is_pause) = (2 + rng.index(2), rng.one_in(2));
         match is_pause {

@@ -1,7 +1,5 @@
 //! Jobs and settings for tests of holonfs.
 
-use std::ops::Range;
-
 use anyhow::Result;
 
 use super::cluster::{Cluster, SOON};
@@ -16,7 +14,7 @@ pub(crate) fn unprotected(cluster: &Cluster, act: impl FnOnce() -> Result<()>) -
 }
 
 /// The command line of `twins.py`, for some of eight seeds that are derived from the run's seed.
-pub(crate) fn twins(cluster: &Cluster, turns: u32, games: Range<u64>) -> String {
+pub(crate) fn twins(cluster: &Cluster, turns: u32, games: impl Iterator<Item = u64>) -> String {
     let seeds = games.map(|game| cluster.seed().wrapping_mul(8).wrapping_add(game).to_string());
     format!("files/twins.py {turns} {}", seeds.collect::<Vec<_>>().join(" "))
 }
