@@ -20,7 +20,8 @@ pub(crate) fn is_heard(cluster: &mut Cluster) -> Result<()> {
     let pipeline = "yes | { until [ -e /run/heard.go ]; do sleep 2; done; cat >/dev/null; }";
     let mut jobs = Vec::new();
     for _ in 0..WRITERS {
-        let job = cluster.run(1, &format!("-- sh -c '{pipeline}'"))?;
+        // The readers overload node1, but have to stay there.
+        let job = cluster.run(1, &format!("--no-balance -- sh -c '{pipeline}'"))?;
         let id = cluster.find(1, job, "yes")?;
         cluster.migrate(&id, 2)?;
         jobs.push(job);

@@ -57,7 +57,9 @@ pub(crate) fn slow(cluster: &mut Cluster) -> Result<()> {
 /// The link is cut during a hand-off, for less than the session timeout. Whether or not the move
 /// succeeds, the process runs exactly once and loses no output.
 pub(crate) fn cut(cluster: &mut Cluster) -> Result<()> {
-    let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/cut.out")))?;
+    // A move by the balancer would be mistaken for the start of the hand-off.
+    let counter = counting::command("/home/user/cut.out");
+    let job = cluster.run(1, &format!("--no-balance -- {counter}"))?;
     let id = cluster.find(1, job, "counter")?;
     let mut cuts = 0;
     for (to, blind) in [(2, [true, true]), (1, [true, false]), (2, [false, true])] {

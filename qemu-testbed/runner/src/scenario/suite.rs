@@ -8,7 +8,7 @@ use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
 use crate::support::expected::{self, CASES};
 use crate::support::module::skips;
 use crate::support::resting::Resting;
-use crate::support::sample::Share;
+use crate::support::sample::{Share, HALF};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::soak;
 
@@ -47,8 +47,9 @@ fn all(cluster: &Cluster, program: &str) -> Result<()> {
     }))
 }
 
+/// The job is not balanced, or a call could take it home before it has checked itself elsewhere.
 fn play(cluster: &Cluster, case: &str, way: &str) -> Result<()> {
-    let job = Resting::start(cluster, &format!("exec {PROGRAMS}/{case}"))?;
+    let job = Resting::start_with(cluster, "--no-balance", &format!("exec {PROGRAMS}/{case}"))?;
     let played = job.travel(way).and_then(|()| job.finish());
     played.map(drop).map_err(|error| error.context(format!("{case}, by way of \"{way}\"")))
 }
@@ -59,7 +60,8 @@ fn adopted(cluster: &mut Cluster) -> Result<()> {
         "echo ready; until [ -e begin ]; do sleep 0.5; done; \
          :>out; setsid -f {PROGRAMS}/threaded selves >>out 2>&1; exec sleep 9999"
     );
-    let job = Resting::start(cluster, &script)?;
+    // In a balanced job, the daemon's calls could take it home before the drain.
+    let job = Resting::start_with(cluster, "--no-balance", &script)?;
     job.travel("2")?;
     job.says(":>out; :>begin", "ready")?;
     // A drain succeeds only if the node can be powered off.
@@ -112,7 +114,7 @@ fn late_node(cluster: &mut Cluster) -> Result<()> {
     })?;
     let cases =
         ["objects clocks", "objects timers", "objects spans", "objects alarms", "threaded waits"];
-    cases.iter().try_for_each(|case| play(cluster, case, "3 2 3"))
+    HALF.of(cluster.seed(), cases).try_for_each(|case| play(cluster, case, "3 2 3"))
 }
 
 /// The largest number of threads that can move, which is above the limits of guests of this size.

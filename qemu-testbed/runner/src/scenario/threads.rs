@@ -39,7 +39,8 @@ struct Threads {
 
 impl Threads {
     fn begin(cluster: &Cluster, work: &str, output: &'static str) -> Result<Self> {
-        let command = format!("-- sh -c 'exec {PROGRAMS}/threads {work} >{output}'");
+        // Its threads overload their node, and the balancer could move them to their pages.
+        let command = format!("--no-balance -- sh -c 'exec {PROGRAMS}/threads {work} >{output}'");
         let job = cluster.run(1, &command)?;
         let threads = Self { job, id: cluster.find(1, job, "threads")?, output };
         threads.says(cluster, "ready")?;

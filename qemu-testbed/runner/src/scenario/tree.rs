@@ -28,7 +28,8 @@ fn signals(cluster: &mut Cluster) -> Result<()> {
     let script =
         "trap 'echo head' USR1; trap : USR2; (trap 'echo failed' USR1; trap 'echo child' USR2; \
                   echo ready; while :; do sleep 9999 & wait; done) & while :; do wait; done";
-    let job = Resting::start(cluster, script)?;
+    // In a balanced job, a proxy could pass on a signal that the surrogate has not.
+    let job = Resting::start_with(cluster, "--no-balance", script)?;
     job.travel("2")?;
     let head = cluster.sh(1, "pgrep -ou user -f 'echo head'")?;
     job.says(&format!("kill -USR1 {head}"), "head")?;
@@ -67,7 +68,9 @@ fn moved_on(cluster: &mut Cluster) -> Result<()> {
          echo again >&${{COPROC[1]}}; read -r line <&${{COPROC[0]}}; \
          eval \"exec ${{COPROC[1]}}>&-\"; wait; echo ok $line $(sort copy)"
     );
-    let job = Resting::start(cluster, &format!("exec bash -c {}", quote(&script)))?;
+    // In a balanced job, a call could take a child home, where its pipes are local again.
+    let bash = format!("exec bash -c {}", quote(&script));
+    let job = Resting::start_with(cluster, "--no-balance", &bash)?;
     let find = |words: &str| cluster.find(1, job.job, words);
     let workers = [1, 2, 3].map(|n| find(&format!("dash -c {worker} {n}")));
     let workers = workers.into_iter().collect::<Result<Vec<_>>>()?;
@@ -91,7 +94,8 @@ fn kept_away(cluster: &mut Cluster) -> Result<()> {
     let script = "perl -e '$| = 1; print qq(ready\\n); sleep 1 until -e q(begin); \
                   socket(S, 16, 3, 15) or die; print qq(open\\n); sleep 1 until -e q(go)' \
                   && echo ok";
-    let job = Resting::start(cluster, script)?;
+    // A balanced process would go home to create the socket.
+    let job = Resting::start_with(cluster, "--no-balance", script)?;
     let (head, child) = (cluster.find(1, job.job, "sh")?, cluster.find(1, job.job, "perl")?);
     cluster.migrate(&child, 3)?;
     job.says(":>begin", "open")?;
@@ -140,7 +144,8 @@ fn split(cluster: &mut Cluster) -> Result<()> {
         "echo ready; {BEGIN}; sleep 9999 & free=$!; {PROGRAMS}/threaded stuck >own & \
          until grep -qs ready own; do sleep 1; done; echo set; wait $!; kill $free; cat own"
     );
-    let job = Resting::start(cluster, &script)?;
+    // In a balanced job, a call could take the tree home before it is stuck.
+    let job = Resting::start_with(cluster, "--no-balance", &script)?;
     let head = cluster.find(1, job.job, "sh")?;
     job.travel("2")?;
     job.says(":>begin", "set")?;
@@ -203,7 +208,9 @@ fn drain(cluster: &mut Cluster) -> Result<()> {
                  (cd; cd build; make -sj4 $(cat targets)) && cd && {DIGEST} && echo ok"
         ),
     ];
-    let jobs = scripts.iter().map(|it| Resting::start(cluster, it)).collect::<Result<Vec<_>>>()?;
+    // A balanced job places compilers only from its home, and may return before the drain.
+    let jobs = scripts.iter().map(|it| Resting::start_with(cluster, "--no-balance", it));
+    let jobs = jobs.collect::<Result<Vec<_>>>()?;
     jobs.iter().try_for_each(|job| job.travel("2"))?;
     jobs[0].says(":>begin", "left")?;
     jobs[2].says(":>begin", "ready")?;

@@ -37,8 +37,9 @@ pub(crate) fn kill_mid_move(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn killed(cluster: &Cluster, (from, to): (usize, usize), at: usize, delay: &str) -> Result<()> {
-    let job =
-        cluster.run(1, &format!("-- {PROGRAMS}/counter /home/user/kill.out 9000000 30000"))?;
+    // The waits below load the node, and would mistake a move by the balancer for this one.
+    let counter = format!("{PROGRAMS}/counter /home/user/kill.out 9000000 30000");
+    let job = cluster.run(1, &format!("--no-balance -- {counter}"))?;
     let id = cluster.find(1, job, "counter")?;
     if from != 1 {
         cluster.migrate(&id, from)?;

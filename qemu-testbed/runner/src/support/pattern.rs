@@ -20,9 +20,11 @@ pub(crate) struct Pattern {
 }
 
 impl Pattern {
-    /// Starts the job, and waits for its first round.
+    /// Starts the job, and waits for its first round. It is not balanced, so that each of its moves
+    /// is one that the scenario has asked for.
     pub(crate) fn begin(cluster: &Cluster, mib: u64, output: &'static str) -> Result<Self> {
-        Self::of(cluster, cluster.run(1, &Self::command(mib, output))?, output)
+        let job = cluster.run(1, &format!("--no-balance {}", Self::command(mib, output)))?;
+        Self::of(cluster, job, output)
     }
 
     /// The arguments of `clusterctl run -d` that start the job.

@@ -105,7 +105,10 @@ fn evicts_only_small_pages(cluster: &Cluster) -> Result<()> {
 
 fn mixed(cluster: &mut Cluster) -> Result<()> {
     boot_other_release(cluster, 2)?;
-    let case = |name| Resting::start(cluster, &format!("exec {PROGRAMS}/restored {name}"));
+    // In a balanced job, a call could take a case home before it has checked itself on node2.
+    let case = |name| {
+        Resting::start_with(cluster, "--no-balance", &format!("exec {PROGRAMS}/restored {name}"))
+    };
     for name in ["vdso-calls", "linker", "flags", "zombie"] {
         let job = case(name)?;
         job.travel("2 1 2 3 1 2").and_then(|()| job.finish()).context(name)?;

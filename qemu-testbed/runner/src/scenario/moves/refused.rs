@@ -31,8 +31,9 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn bad_targets(cluster: &mut Cluster) -> Result<()> {
-    let job =
-        cluster.run(1, &format!("-- {PROGRAMS}/counter /home/user/stay.out 100000 300000"))?;
+    // A balanced process may be asked to move to the node where it is.
+    let counter = format!("{PROGRAMS}/counter /home/user/stay.out 100000 300000");
+    let job = cluster.run(1, &format!("--no-balance -- {counter}"))?;
     let id = cluster.find(1, job, "counter")?;
     for (target, code) in [("node9", 3), ("node1", 5)] {
         let output = cluster.capture(1, &format!("clusterctl migrate {id} --to {target}"))?;

@@ -6,6 +6,7 @@ use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::support::counters::{self, until_changed, OFFERED};
 use crate::support::resting::Resting;
 use crate::support::restored::{child_of, play};
+use crate::support::sample::HALF;
 
 /// `SIGSTOP` to the surrogate stops the process at any moment of its return, and `SIGCONT`
 /// continues it. The mappings make the restore last long enough to be hit.
@@ -47,8 +48,8 @@ pub(crate) fn stopped_on_return(cluster: &mut Cluster) -> Result<()> {
 
 /// Processes with nearly as many mappings as the kernel allows move away and straight home again.
 pub(crate) fn many_mappings(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "scattered", "2 1")?;
-    play(cluster, "interleaved", "2 1")
+    let mut cases = HALF.of(cluster.seed(), ["scattered", "interleaved"]);
+    cases.try_for_each(|case| play(cluster, case, "2 1"))
 }
 
 /// The requests to the home that a move causes do not grow with the number of a file's mappings.

@@ -113,12 +113,14 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let files = format!("printf %s {task} >task; printf %s {makefile} >Makefile");
     cluster.sh(1, &as_user(&format!("rm -rf {TOP}; mkdir {TOP}; cd {TOP}; {files}")))?;
     let start = |name, words: &str| Batch::start(cluster, name, words);
-    let make = start("make", "-- make -f ../Makefile -k -j6")?;
+    // Tasks that start together load the home, and the balancer could send further ones to node3.
+    let tasks = format!("--no-balance -- {LOOP}");
+    let make = start("make", "--no-balance -- make -f ../Makefile -k -j6")?;
     let make = make.doom(cluster, "2.csv")?.doom(cluster, "5.csv")?;
-    let plain = start("plain", &format!("-- {LOOP}"))?.doom(cluster, "1.csv")?;
-    let mut again = start("again", &format!("-d --restart exec -- {LOOP}"))?;
+    let plain = start("plain", &tasks)?.doom(cluster, "1.csv")?;
+    let mut again = start("again", &format!("-d --restart exec {tasks}"))?;
     again = again.doom(cluster, "1.csv")?;
-    let accepts = start("accepts", &format!("-d --restart exec --accept-loss -- {LOOP}"))?;
+    let accepts = start("accepts", &format!("-d --restart exec --accept-loss {tasks}"))?;
     let accepts = accepts.doom(cluster, "1.csv")?;
     let alone = start("alone", "-- perl ../task 1.csv")?.doom(cluster, "1.csv")?;
     // Only node2 has a surrogate for this task, and no node has one for the next.
@@ -127,7 +129,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let mut orphan = start("orphan", "-d -- perl ../task 1.csv exit")?.fork_on(cluster, 3)?;
     orphan.victims.push(orphan.task(cluster, "1.csv.child")?);
     eventually("the command to exit", SOON, || Ok(orphan.row(cluster)?["status"].as_i64()))?;
-    let late = start("late", &format!("-d -- {LOOP}"))?.doom(cluster, "1.csv")?;
+    let late = start("late", &format!("-d {tasks}"))?.doom(cluster, "1.csv")?;
 
     // The daemon that has to report the nested task is not there when that is lost.
     cluster.sh(2, "systemctl stop holond")?;

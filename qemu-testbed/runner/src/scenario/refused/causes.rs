@@ -6,6 +6,7 @@ use crate::process::quote;
 use crate::support::builds::{all_on_node1, COMPILER, FILL_HOME, REPORT};
 use crate::support::cluster::{as_user, Cluster};
 use crate::support::resting::{python, Resting};
+use crate::support::sample::HALF;
 use crate::support::scenario::{long, quick, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
@@ -83,6 +84,7 @@ fn privileged(cluster: &mut Cluster) -> Result<()> {
         ("setgid", "setgid", "set-group-ID"),
         ("setpriv --reuid 1000 --regid 6 --keep-groups sleep", "sleep", "another group"),
     ];
+    let also_away = Vec::from_iter(HALF.of(cluster.seed(), cases.map(|it| it.0)));
     for (command, name, cause) in cases {
         let job = cluster.run(1, &format!("-- sh -c '{dir}/{command} 9999; :'"))?;
         let (head, child) = (cluster.find(1, job, "sh")?, cluster.find(1, job, name)?);
@@ -91,13 +93,15 @@ fn privileged(cluster: &mut Cluster) -> Result<()> {
         }
         let said = cluster.sh(1, &as_user(&format!("clusterctl explain {head}; :")))?;
         ensure!(said.contains("R49 privileged") && said.contains(name), "explain says: {said}");
-        cluster.migrate(&child, 2)?;
-        cluster.fetched(1, &child)?;
-        // Moving the parent would first bring the child back.
-        for process in [&head, &child] {
-            refused(cluster, &as_user(&migrate(process, 3)), &["R49 privileged"])?;
+        if also_away.contains(&command) {
+            cluster.migrate(&child, 2)?;
+            cluster.fetched(1, &child)?;
+            // Moving the parent would first bring the child back.
+            for process in [&head, &child] {
+                refused(cluster, &as_user(&migrate(process, 3)), &["R49 privileged"])?;
+            }
+            cluster.sees_on(1, &child, 2)?;
         }
-        cluster.sees_on(1, &child, 2)?;
         cluster.sh(1, &format!("clusterctl job kill {job}"))?;
     }
     // A set-ID program goes home even if the job has IPC objects where it is started.
@@ -169,7 +173,7 @@ fn namespaces(cluster: &mut Cluster) -> Result<()> {
 fn sandbox(cluster: &Cluster, options: &str) -> Result<()> {
     let job = cluster.run(1, &format!("-- unshare {options} sh -c 'sleep 9995; :'"))?;
     let inside = [cluster.find(1, job, "sleep")?, cluster.find(1, job, "sh")?];
-    let plan = cluster.sh(1, "clusterctl drain --dry-run node1 2>&1; :")?;
+    let plan = cluster.sh(1, "clusterctl drain --dry-run --no-carry node1 2>&1; :")?;
     for id in inside {
         refused(cluster, &as_user(&migrate(&id, 2)), &["R24 namespaces"])?;
         let said = cluster.sh(1, &as_user(&format!("clusterctl explain {id} 2>&1; :")))?;
