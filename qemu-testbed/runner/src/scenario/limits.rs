@@ -105,7 +105,9 @@ fn out_of_memory(cluster: &mut Cluster) -> Result<()> {
     for node in [1, 2] {
         cluster.sh(1, &as_user("rm -f oom.go"))?;
         let script = "until test -e oom.go; do sleep 0.3; done; exec tail /dev/zero";
-        let line = format!("clusterctl run -- sh -c '{script}' </dev/null >oom.out 2>&1");
+        // Only one node has the limit, so the process must not leave it.
+        let run = "clusterctl run --no-balance";
+        let line = format!("{run} -- sh -c '{script}' </dev/null >oom.out 2>&1");
         let client = cluster.begin(1, &as_user(&line))?;
         let shell = eventually("the job's shell", SOON, || {
             Ok(cluster.processes(1)?.into_iter().find(|it| it.command.contains("oom.go")))

@@ -19,7 +19,8 @@ const RECALL_MAX: Duration = Duration::from_secs(180);
 /// The time limit for a node to be declared dead, which takes 60 s at the testbed's time scale.
 pub(crate) const DECLARED_DEAD: Duration = Duration::from_secs(180);
 
-/// A job that fills its memory with known content, and verifies it at SIGUSR1 (`touch.c`).
+/// A job that fills its memory with known content, and verifies it at SIGUSR1 (`touch.c`). It
+/// is not balanced, because a process that waits for swapped pages could be moved to their holder.
 pub(crate) struct Swapped {
     /// The node on which the job was started.
     pub(crate) owner: usize,
@@ -58,8 +59,8 @@ impl Swapped {
         mib: u64,
         options: &str,
     ) -> Result<Self> {
-        let command = format!("{options} -- sh -c 'exec {PROGRAMS}/touch {mib} >{output}'");
-        let job = cluster.run(owner, &command)?;
+        let command = format!("sh -c 'exec {PROGRAMS}/touch {mib} >{output}'");
+        let job = cluster.run(owner, &format!("--no-balance {options} -- {command}"))?;
         let id = cluster.find(owner, job, "touch")?;
         let swapped = Self { owner, job, id, output, gone_min: mib << 19 };
         swapped.said(cluster, "ready", SOON)?;

@@ -9,7 +9,9 @@ const POOL_MAX: &str = "/proc/sys/holon/postcopy/pool_max_mb";
 
 /// Starts `sparse.c` on node1, and returns the job and the ID of its process.
 fn start(cluster: &Cluster, arguments: &str) -> Result<(u32, String)> {
-    let job = cluster.run(1, &format!("--portable --cwd / -- {PROGRAMS}/sparse {arguments}"))?;
+    // The balancer could move it while it fills its memory.
+    let options = "--no-balance --portable --cwd /";
+    let job = cluster.run(1, &format!("{options} -- {PROGRAMS}/sparse {arguments}"))?;
     eventually("the program to fill its memory", SOON, || {
         let log = cluster.sh(1, &format!("clusterctl job logs {job}"))?;
         ensure!(!log.contains("failed"), "{log}");

@@ -17,7 +17,8 @@ fn agents(cluster: &Cluster) -> Result<u32> {
 
 /// Starts a job whose child waits on the node `to`, and returns it with the child's ID.
 fn start(cluster: &Cluster, to: usize) -> Result<(Resting<'_>, String)> {
-    let job = Resting::start(cluster, &format!("exec {PROGRAMS}/waiters"))?;
+    // A balanced job would send the pinned child away again after its return.
+    let job = Resting::start_with(cluster, "--no-balance", &format!("exec {PROGRAMS}/waiters"))?;
     let child = child_of(cluster, &job)?;
     cluster.migrate(&child, to)?;
     job.says(":>wait", "ready")?;

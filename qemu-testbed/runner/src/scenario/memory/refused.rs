@@ -1,5 +1,7 @@
 //! Small allocations of the module fail, as they do in a task that the OOM killer has chosen. The
 //! process that needed the memory may end, but nothing else may.
+//!
+//! The jobs are not balanced, so that no failure is spent on the daemon's periodic work for them.
 
 use std::time::Duration;
 
@@ -92,7 +94,7 @@ fn failing(cluster: &Cluster, number: u64, work: impl FnOnce() -> Result<bool>) 
 fn moves(cluster: &mut Cluster) -> Result<()> {
     let file = "/home/user/starved.out";
     let begin = || -> Result<(u32, String)> {
-        let job = cluster.run(1, &format!("-- {}", counting::idle_command(file)))?;
+        let job = cluster.run(1, &format!("--no-balance -- {}", counting::idle_command(file)))?;
         Ok((job, cluster.find(1, job, "counter")?))
     };
     let (mut job, mut id) = begin()?;
@@ -113,7 +115,8 @@ fn moves(cluster: &mut Cluster) -> Result<()> {
 
 /// A reader of a pipe that stayed at home.
 fn files(cluster: &mut Cluster) -> Result<()> {
-    let pipe = format!("-- sh -c '{} | cat >/dev/null'", counting::idle_command("/dev/stdout"));
+    let writer = counting::idle_command("/dev/stdout");
+    let pipe = format!("--no-balance -- sh -c '{writer} | cat >/dev/null'");
     for number in numbers(cluster.seed()).take_while(|number| *number < 10) {
         let job = cluster.run(1, &pipe)?;
         let id = cluster.find(1, job, "cat")?;
@@ -136,13 +139,14 @@ fn execs(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &as_user(&format!("{source} && {compile}")))?;
     let wanted = cluster.sh(1, digest)?;
     let build = || -> Result<bool> {
-        let run = format!("clusterctl run -- sh -c '{compile}'");
+        let run = format!("clusterctl run --no-balance -- sh -c '{compile}'");
         let has_succeeded = cluster.capture(1, &as_user(&run))?.status.success();
         ensure!(!has_succeeded || cluster.sh(1, digest)? == wanted, "the object file is wrong");
         Ok(has_succeeded)
     };
     cluster.sh(1, "clusterctl drain node3")?;
-    let occupant = Resting::start(cluster, &format!("{FILL_HOME}; echo ready; wait"))?;
+    let fill = format!("{FILL_HOME}; echo ready; wait");
+    let occupant = Resting::start_with(cluster, "--no-balance", &fill)?;
     let placed = || -> Result<Option<String>> {
         Ok(cluster.events(1)?.into_iter().rfind(|it| it.kind == "placed").map(|it| it.time))
     };
