@@ -13,8 +13,7 @@
 
 void basic(int huge)
 {
-	/* The pages are fetched one by one in both cases, so one large run is enough. */
-	u64 n = huge ? 4096 : 16384, ns, t0, t1;
+	u64 n = 4096, ns, t0, t1;
 	struct source s = source_of(huge ? make_filled_huge : make_filled, n, LOOP, 1);
 	char *m = map(n, huge);
 	u64 t = target_of(s.id, LOOP, n, 0, &ns);

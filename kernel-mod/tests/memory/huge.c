@@ -13,6 +13,8 @@
  * The usual number of huge pages: five that huge_parts() modifies, and one that it leaves intact.
  */
 #define UNITS 6ull
+/* Enough for tests that use at most two in a special way. */
+#define FEW 3ull
 
 /* Counts the huge pages in the VMAs that overlap the range. */
 static u64 huge_here(char *from, u64 pages)
@@ -45,12 +47,12 @@ static struct moved moved_huge(u64 pages)
 /* Untouched huge pages arrive intact. With `none`, huge allocations fail and they arrive split. */
 void huge_back(int none)
 {
-	struct moved v = moved_huge(UNITS * HUGE);
+	struct moved v = moved_huge(FEW * HUGE);
 
 	call(NO_HUGE, none, 0, 0, 0, NULL);
 	fetch_all(v.target);
 	CHECK(stat_of(v.target).arg[2] == 0);
-	CHECK(huge_here(v.at, v.pages) == (none ? 0 : UNITS));
+	CHECK(huge_here(v.at, v.pages) == (none ? 0 : FEW));
 	CHECK(wrong(v.at, v.pages, SEED) == 0);
 	call(NO_HUGE, 0, 0, 0, 0, NULL);
 	finish(v);
@@ -77,7 +79,7 @@ void huge_fault(void)
 /* After fork(), both processes see the right data, whichever reads or writes first. */
 void huge_child(int late_write)
 {
-	struct moved v = moved_huge(UNITS * HUGE);
+	struct moved v = moved_huge(FEW * HUGE);
 	int p[2], w;
 	pid_t k;
 
@@ -182,7 +184,7 @@ void huge_anew(void)
 /* Fetches after mremap() to an address that is `by` pages off huge page alignment. */
 void huge_moved(u64 by, int none)
 {
-	struct moved v = moved_huge(UNITS * HUGE);
+	struct moved v = moved_huge(FEW * HUGE);
 	char *to = v.at + (1ull << 32) + by * PAGE;
 	u64 len = v.pages * PAGE;
 
@@ -191,7 +193,7 @@ void huge_moved(u64 by, int none)
 	CHECK(wrong(to + 100 * PAGE, 1, SEED_AT(100)) == 0);
 	fetch_all(v.target);
 	CHECK(wrong(to, v.pages, SEED) == 0);
-	CHECK(huge_here(to, v.pages) == (by || none ? 0 : UNITS - 1));
+	CHECK(huge_here(to, v.pages) == (by || none ? 0 : FEW - 1));
 	call(NO_HUGE, 0, 0, 0, 0, NULL);
 	v.at = to;
 	finish(v);

@@ -4,6 +4,7 @@
  * and another node that lends memory.
  *
  *   swaptest all          runs all tests
+ *   swaptest brief        runs all tests, most of them with less memory
  *   swaptest NAME         runs one test
  *   swaptest fails        fails each allocation in turn; needs FEATURES=selftest
  *   swaptest speed PAGES  times eviction, and sequential and random swap-in
@@ -22,6 +23,8 @@
 
 #include "swaptest.h"
 
+u64 test_pages = LARGE;
+
 static void far_reads(void)
 {
 	char *m = far_memory(N, 0);
@@ -32,10 +35,10 @@ static void far_reads(void)
 
 static void far_huge_pages(void)
 {
-	char *m = far_memory(4 * N, 1);
+	char *m = far_memory(N, 1);
 
-	CHECK(wrong(m, 4 * N, SEED) == 0);
-	munmap(m, 4 * N * PAGE);
+	CHECK(wrong(m, N, SEED) == 0);
+	drop(m);
 }
 
 /* Unmaps, moves, discards and protects parts of evicted huge pages. */
@@ -340,41 +343,46 @@ static void keep(u64 pages)
 	fails += gone != 0;
 }
 
+/*
+ * A test needs LARGE for huge pages, to outlast an eviction or to outrun prefetching, or if it
+ * reads counters that include other processes.
+ */
 static const struct {
 	const char *name;
 	void (*run)(void);
+	u64 brief_pages;
 } tests[] = {
-	{ "reads", far_reads },
-	{ "packs", far_packs },
-	{ "huge-pages", far_huge_pages },
-	{ "huge-parts", far_huge_parts },
-	{ "writes", far_writes },
-	{ "forks", far_forks },
-	{ "moves", far_moves },
-	{ "unmaps", far_unmaps },
-	{ "protects", far_protects },
-	{ "advises", far_advises },
-	{ "locks", far_locks },
-	{ "reserved", far_reserved },
-	{ "accesses", far_accesses },
-	{ "direct-io", far_direct_io },
-	{ "ring", far_ring },
-	{ "splices", far_splices },
-	{ "locks-all", far_locks_all },
-	{ "merges", far_merges },
-	{ "watched", far_watched },
-	{ "frees", far_frees },
-	{ "collapses", far_collapses },
-	{ "pages-out", far_pages_out },
-	{ "frees-tables", far_frees_tables },
-	{ "dumps", far_dumps },
-	{ "traces", far_traces },
-	{ "copies", far_copies },
-	{ "shared", far_shared },
-	{ "killed", far_killed },
-	{ "names", far_names },
-	{ "exits", far_exits },
-	{ "races", far_races },
+	{ "reads", far_reads, LARGE },
+	{ "packs", far_packs, LARGE },
+	{ "huge-pages", far_huge_pages, LARGE },
+	{ "huge-parts", far_huge_parts, LARGE },
+	{ "writes", far_writes, SMALL },
+	{ "forks", far_forks, SMALL },
+	{ "moves", far_moves, SMALL },
+	{ "unmaps", far_unmaps, SMALL },
+	{ "protects", far_protects, LARGE },
+	{ "advises", far_advises, SMALL },
+	{ "locks", far_locks, SMALL },
+	{ "reserved", far_reserved, SMALL },
+	{ "accesses", far_accesses, SMALL },
+	{ "direct-io", far_direct_io, LARGE },
+	{ "ring", far_ring, SMALL },
+	{ "splices", far_splices, SMALL },
+	{ "locks-all", far_locks_all, LARGE },
+	{ "merges", far_merges, SMALL },
+	{ "watched", far_watched, LARGE },
+	{ "frees", far_frees, SMALL },
+	{ "collapses", far_collapses, LARGE },
+	{ "pages-out", far_pages_out, LARGE },
+	{ "frees-tables", far_frees_tables, LARGE },
+	{ "dumps", far_dumps, SMALL },
+	{ "traces", far_traces, SMALL },
+	{ "copies", far_copies, SMALL },
+	{ "shared", far_shared, SMALL },
+	{ "killed", far_killed, LARGE },
+	{ "names", far_names, SMALL },
+	{ "exits", far_exits, SMALL },
+	{ "races", far_races, LARGE },
 };
 
 int main(int argc, char **argv)
@@ -388,10 +396,12 @@ int main(int argc, char **argv)
 		return names();
 	set("scope", 2);
 	for (size_t i = 0; i < sizeof(tests) / sizeof(*tests); i++) {
+		int is_brief = !strcmp(argv[1], "brief");
 		u64 began = now_ns();
 
-		if (strcmp(argv[1], "all") && strcmp(argv[1], tests[i].name))
+		if (!is_brief && strcmp(argv[1], "all") && strcmp(argv[1], tests[i].name))
 			continue;
+		test_pages = is_brief ? tests[i].brief_pages : LARGE;
 		printf("%s\n", tests[i].name);
 		tests[i].run();
 		note_time(tests[i].name, began);

@@ -10,8 +10,11 @@
 #define MADV_COLLAPSE 25
 #endif
 
-/* The number of pages that most tests use. */
-#define N 1024ull
+/* The number of pages that the current test uses: LARGE, or SMALL for most of `swaptest brief`. */
+#define LARGE 1024ull
+#define SMALL 256ull
+#define N test_pages
+extern u64 test_pages;
 
 /* swap_far.c: counts the swapped pages in a range. */
 u64 far_of(char *p, u64 pages);

@@ -6,6 +6,7 @@ use crate::build;
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::support::module::{failing_allocations, note_slow_cases, reload, SELFTEST, TEST_MAX_S};
 use crate::support::network::between;
+use crate::support::soak;
 use crate::support::swap::{
     holds_nothing, lend_much, lend_on, owner_stat, recall, Swapped, MIB, SWAP_IN_MAX,
 };
@@ -16,7 +17,7 @@ use crate::switch::Faults;
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2, 3])?;
     lend_much(cluster)?;
-    let tested = swaptest(cluster, "all");
+    let tested = swaptest(cluster, if soak::is_on() { "all" } else { "brief" });
     recall(cluster)?;
     tested?;
     cluster.push(1, &build::selftest_module()?, SELFTEST)?;

@@ -4,6 +4,7 @@ use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{as_user, eventually, refused, Cluster, SOON};
 use crate::support::packages;
+use crate::support::sample::HALF;
 
 const DIR: &str = "/home/user/confined";
 
@@ -96,12 +97,14 @@ fn output_away(cluster: &Cluster, options: &str, words: &str) -> Result<String> 
 }
 
 fn programs_away(cluster: &Cluster) -> Result<()> {
-    for (options, words) in [
+    // Each half has a balanced job and an unbalanced one.
+    let cases = [
         ("--balance", "exec ./reader secret"),
         ("--balance", "vfork ./script secret"),
         ("--no-balance", "fork ./script secret"),
         ("--no-balance", "vfork ./reader secret"),
-    ] {
+    ];
+    for (options, words) in HALF.of(cluster.seed(), cases) {
         let said = output_away(cluster, options, words).context(words)?;
         let is_denied = said.contains("cannot open 'secret' for reading: Permission denied");
         ensure!(is_denied && !said.contains("swordfish"), "{options} {words}: {said}");
