@@ -19,7 +19,12 @@ const TESTS: &[&str] = &["holon-attack", "holon-devtest", "holon-filetest"];
 const NO_STATE: &str = "--config=profile.dev.package.holond.incremental=false";
 
 /// This compiles much faster, but a busy daemon then cannot keep up under emulation.
-const UNOPTIMIZED: &str = "--config=profile.dev.opt-level=0";
+const UNOPTIMIZED: [&str; 4] = [
+    "--config=profile.dev.opt-level=0",
+    "--config=profile.dev.package.iced-x86.opt-level=0",
+    "--config=profile.dev.package.netproto.opt-level=0",
+    "--config=profile.dev.package.clusterctl.incremental=false",
+];
 
 /// How the tools are compiled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,7 +62,9 @@ pub(crate) fn build(purpose: Purpose) -> Result<Built> {
         args.push("--release");
     } else {
         args.extend((!module::is_incremental()).then_some(NO_STATE));
-        args.extend((purpose == Purpose::Trial).then_some(UNOPTIMIZED));
+        if purpose == Purpose::Trial {
+            args.extend(UNOPTIMIZED);
+        }
     }
     let mut all = programs::build(&place::repo(), &[], &args)?;
     // Cargo reports them in any order, and the order is part of the key of their packages.

@@ -13,8 +13,8 @@ use crate::run;
 pub enum Flavour {
     /// Users: compressed.
     Release,
-    /// The testbed's guests, which unpack under emulation: not compressed, and without what has to
-    /// be compiled there.
+    /// The testbed's guests, which receive and unpack them under emulation: lightly compressed, and
+    /// without what has to be compiled there.
     Testbed,
 }
 
@@ -80,7 +80,7 @@ impl Source {
         rules.current_dir(stage).args(["-f", "debian/rules", "binary"]).env("LC_ALL", "C.UTF-8");
         rules.env("DEB_RULES_REQUIRES_ROOT", "no").env("DEB_BUILD_OPTIONS", "noautodbgsym");
         if self.flavour == Flavour::Testbed {
-            rules.env("DPKG_DEB_COMPRESSOR_TYPE", "none");
+            rules.env("DPKG_DEB_COMPRESSOR_TYPE", "zstd").env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
             rules.env("DEB_BUILD_PROFILES", "pkg.holon.testbed");
         }
         // What is for this program would reach the make that runs the rules.

@@ -189,7 +189,7 @@ fn packages_of_one_version_belong_together() {
 }
 
 #[test]
-fn guests_get_the_same_tools_not_compressed() {
+fn guests_get_the_same_tools_lightly_compressed() {
     let dir = TempDir::new().expect("a folder");
     let paths = contents::for_guests(&repo(), &programs()).pack(dir.path()).expect("packed");
     let guests = by_name(dir, paths);
@@ -197,7 +197,7 @@ fn guests_get_the_same_tools_not_compressed() {
     assert_eq!(names, ["clusterctl", "holond"]);
     for (name, path) in &guests.packages {
         let bytes = std::fs::read(path).expect("a package");
-        assert!(bytes.windows(9).any(|part| part == b"data.tar "), "{name} is compressed");
+        assert!(bytes.windows(12).any(|part| part == b"data.tar.zst"), "{name} is slow to unpack");
         assert_eq!(without_licences(path), without_licences(&made().packages[name]));
         // Guests install it with dpkg, which fetches nothing.
         assert!(!dpkg_deb(&["-f"], path).contains("drbd-utils"), "{name}");
