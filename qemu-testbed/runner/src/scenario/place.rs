@@ -157,8 +157,7 @@ fn cargo(cluster: &mut Cluster) -> Result<()> {
     let build = "cargo build -q --offline --release -j2 && cat target/release/deps/*.rlib >result";
     let project = Project { dir: "/home/user/crates", build };
     project.create(cluster, sources)?;
-    // The home is filled with as many programs as `nproc` counts.
-    project.spreads(cluster, "--balance --node-cpus", 2)?;
+    project.spreads(cluster, "--balance", 2)?;
     project.remove(cluster)
 }
 

@@ -17,7 +17,7 @@ pub(crate) const FRESH: &str = "rm -rf build && cp -a project build";
 /// placed. They sleep until the file `go` exists. The text has no single quotes.
 ///
 /// `-E` keeps them at home. Otherwise a brief load could send one away, and leave its CPU free.
-pub(crate) const FILL_HOME: &str = "cp /bin/dash cc1plus; for cpu in $(seq $(nproc)); do \
+pub(crate) const FILL_HOME: &str = "cp /bin/dash cc1plus; for cpu in $(seq $(/usr/bin/nproc)); do \
     ./cc1plus -c \":>full$cpu; until [ -e go ]; do sleep 1; done\" -E & \
     until [ -e full$cpu ]; do sleep 0.2; done; done";
 
