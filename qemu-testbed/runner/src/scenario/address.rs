@@ -13,22 +13,18 @@ use crate::support::servers::{
 use crate::switch::Faults;
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("address-move", |cluster| play(cluster, &format!("address/cases.py {QUICK}"))).packaged(),
-    long("speed-address", busy).packaged(),
+    quick("address-move", |cluster| play(cluster, &format!("address/cases.py {QUICK}"))),
+    long("speed-address", busy),
     long("address-cases", |cluster| {
         play(cluster, &format!("address/cases.py --except {QUICK} {BUSY}"))
-    })
-    .packaged(),
-    long("address-servers", |cluster| Form::AddressTour.run(cluster)).packaged(),
-    long("address-drain", |cluster| Form::AddressDrain.run(cluster)).packaged(),
-    long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts"))
-        .packaged(),
-    long("address-late-peer", late_peer).packaged(),
-    long("address-cut-off", cut_off).packaged(),
-    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed", OTHER_HALF))
-        .packaged(),
-    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed", HALF))
-        .packaged(),
+    }),
+    long("address-servers", |cluster| Form::AddressTour.run(cluster)),
+    long("address-drain", |cluster| Form::AddressDrain.run(cluster)),
+    long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts")),
+    long("address-late-peer", late_peer),
+    long("address-cut-off", cut_off),
+    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed", OTHER_HALF)),
+    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed", HALF)),
 ];
 
 const QUICK: &str = "streams_continue_on_every_node";

@@ -14,11 +14,11 @@ use crate::support::resting::Resting;
 use crate::support::scenario::{long, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("everyday", |cluster| all(cluster, &Form::Paused.programs(cluster))).packaged(),
-    long("everyday-away", away::all).packaged(),
-    long("everyday-extras", with_extras).packaged(),
-    long("everyday-moments-1", |cluster| moments::part(cluster, 0)).packaged(),
-    long("everyday-moments-2", |cluster| moments::part(cluster, 1)).packaged(),
+    long("everyday", |cluster| all(cluster, &Form::Paused.programs(cluster))),
+    long("everyday-away", away::all),
+    long("everyday-extras", with_extras),
+    long("everyday-moments-1", |cluster| moments::part(cluster, 0)),
+    long("everyday-moments-2", |cluster| moments::part(cluster, 1)),
 ];
 
 const PACKAGES: &str = "rsync zstd default-jre-headless";

@@ -11,11 +11,11 @@ use crate::support::scenario::{long, Scenario};
 use crate::switch::Faults;
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("job-fence-cut-link", cut_link).packaged(),
-    long("job-fence-stopped-daemon", stopped_daemon).packaged(),
-    long("job-fence-paused", paused).packaged(),
-    long("job-fence-suspended", suspended).packaged(),
-    long("job-fence-ioctls", ioctls).packaged(),
+    long("job-fence-cut-link", cut_link),
+    long("job-fence-stopped-daemon", stopped_daemon),
+    long("job-fence-paused", paused),
+    long("job-fence-suspended", suspended),
+    long("job-fence-ioctls", ioctls),
 ];
 
 const SERVICE: &str = "sleep 570001";

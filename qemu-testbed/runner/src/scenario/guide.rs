@@ -11,9 +11,9 @@ use crate::support::packages;
 use crate::support::scenario::{long, Scenario};
 
 pub(super) const ALL: &[Scenario] = &[
-    long("job-guide", jobs).packaged(),
-    long("service-guide", service).packaged(),
-    long("join-set-address", set_address).packaged(),
+    long("job-guide", jobs),
+    long("service-guide", service),
+    long("join-set-address", set_address),
 ];
 
 /// Waits while the file `hold` exists, and writes its variables to a file.

@@ -44,13 +44,13 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
     long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
-    quick("carry-results", carried::results).packaged(),
-    long("carry-directory", carried::directory).packaged(),
-    long("carry-kept", carried::kept).packaged(),
-    long("carry-full-disk", carried::full_disk).packaged(),
-    long("carry-interrupted", carried::interrupted).packaged(),
-    long("carry-power-cut", carried::power_cut).packaged(),
-    long("speed-drain", speed::run).packaged(),
+    quick("carry-results", carried::results),
+    long("carry-directory", carried::directory),
+    long("carry-kept", carried::kept),
+    long("carry-full-disk", carried::full_disk),
+    long("carry-interrupted", carried::interrupted),
+    long("carry-power-cut", carried::power_cut),
+    long("speed-drain", speed::run),
 ];
 
 /// Runs cases of `portable.py`.

@@ -13,8 +13,8 @@ use crate::support::scenario::{long, Scenario};
 use crate::switch::Faults;
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("suspend", suspend).packaged(),
-    long("suspend-leaving", leaving).packaged(),
+    long("suspend", suspend),
+    long("suspend-leaving", leaving),
     long("join-new-address", new_address),
 ];
 

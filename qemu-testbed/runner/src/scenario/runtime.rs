@@ -29,7 +29,7 @@ pub(crate) const ALL: &[Scenario] = &[
 ];
 
 pub(super) const fn listed(scenario: Scenario) -> Scenario {
-    scenario.packaged().prepared_by(software::prepare)
+    scenario.prepared_by(software::prepare)
 }
 
 const NUMPY: Program =

@@ -17,9 +17,9 @@ use crate::support::scripts::{play, script};
 /// In the order in which they run.
 pub(crate) const ALL: &[Scenario] = &[
     quick("same-about-itself", about_itself),
-    quick("same-as-plain", as_plain).packaged(),
-    long("same-streams", streams).packaged(),
-    long("same-job-control", |cluster| play(cluster, "plain/control.py")).packaged(),
+    quick("same-as-plain", as_plain),
+    long("same-streams", streams),
+    long("same-job-control", |cluster| play(cluster, "plain/control.py")),
     long("same-report", report::all_fields),
     long("same-self-view", |cluster| play(cluster, "same/self_view.py")),
     long("same-clock", restored::clock),

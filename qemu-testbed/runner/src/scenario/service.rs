@@ -11,10 +11,10 @@ use crate::support::packages::unpack_on;
 use crate::support::scenario::{long, quick, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("service-file", file).packaged(),
-    long("service-crash-loop", crash_loop).packaged(),
-    long("service-daemons", daemons).packaged(),
-    long("service-examples", examples).packaged(),
+    quick("service-file", file),
+    long("service-crash-loop", crash_loop),
+    long("service-daemons", daemons),
+    long("service-examples", examples),
 ];
 
 const FILE: &str = r#"name = "demo"

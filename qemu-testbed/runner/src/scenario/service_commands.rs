@@ -7,7 +7,7 @@ use crate::process::quote;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::scenario::{long, Scenario};
 
-pub(crate) const ALL: &[Scenario] = &[long("service-commands", run).packaged()];
+pub(crate) const ALL: &[Scenario] = &[long("service-commands", run)];
 
 const FILE: &str = r#"name = "db"
 command = "echo $WORD $PASSWORD >/run/db/word; exec sleep 100000"

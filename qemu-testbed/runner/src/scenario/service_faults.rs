@@ -36,7 +36,7 @@ const HOOK: &str = "/etc/holon/notify";
 const NOTIFIED: &str = "/run/notified";
 
 const fn prepared(scenario: Scenario) -> Scenario {
-    scenario.packaged().prepared_by(database::prepare)
+    scenario.prepared_by(database::prepare)
 }
 
 /// It starts on node1, which also coordinates the takeovers while it works.

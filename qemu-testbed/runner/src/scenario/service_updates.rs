@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::scenario::{long, Scenario};
 
-pub(crate) const ALL: &[Scenario] = &[long("service-updates", run).packaged()];
+pub(crate) const ALL: &[Scenario] = &[long("service-updates", run)];
 
 const SERVICE: &str = "timeout 120 clusterctl service";
 

@@ -56,7 +56,7 @@ const REQUIRED: [&str; 10] = [
 ];
 
 const fn prepared(scenario: Scenario) -> Scenario {
-    scenario.packaged().prepared_by(database::prepare)
+    scenario.prepared_by(database::prepare)
 }
 
 /// Runs `play` while the service exists, and checks that all of it leaves nothing behind.

@@ -10,22 +10,20 @@ use crate::support::scripts::{play, play_with, script_on};
 use crate::support::servers::{power_off, servers, source_killed, target_killed, Form, WAITING};
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("sockets-move", |cluster| play(cluster, &format!("sockets/cases.py {QUICK}"))).packaged(),
-    long("sockets-cases-1", |cluster| rest(cluster, "1/2")).packaged(),
-    long("sockets-cases-2", |cluster| rest(cluster, "2/2")).packaged(),
-    long("sockets-passing", |cluster| play(cluster, "sockets/passing.py")).packaged(),
-    long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")).packaged(),
-    long("speed-handover", handover).packaged(),
-    long("speed-proxy", |cluster| with_far_clients(cluster, round_trips)).packaged(),
-    long("sockets-servers", |cluster| Form::Tour.run(cluster)).packaged(),
-    long("sockets-clients", |cluster| servers(cluster, "support/servers.py clients")).packaged(),
-    long("sockets-java-starting", |cluster| servers(cluster, "support/servers.py starting"))
-        .packaged(),
-    long("sockets-drain", |cluster| Form::Drain.run(cluster)).packaged(),
-    long("sockets-lease-lost", |cluster| with_far_clients(cluster, lease_lost)).packaged(),
-    long("sockets-source-killed", |cluster| source_killed(cluster, "killed", HALF)).packaged(),
-    long("sockets-target-killed", |cluster| target_killed(cluster, "killed", OTHER_HALF))
-        .packaged(),
+    quick("sockets-move", |cluster| play(cluster, &format!("sockets/cases.py {QUICK}"))),
+    long("sockets-cases-1", |cluster| rest(cluster, "1/2")),
+    long("sockets-cases-2", |cluster| rest(cluster, "2/2")),
+    long("sockets-passing", |cluster| play(cluster, "sockets/passing.py")),
+    long("sockets-forwarded", |cluster| play(cluster, "sockets/forwarded.py")),
+    long("speed-handover", handover),
+    long("speed-proxy", |cluster| with_far_clients(cluster, round_trips)),
+    long("sockets-servers", |cluster| Form::Tour.run(cluster)),
+    long("sockets-clients", |cluster| servers(cluster, "support/servers.py clients")),
+    long("sockets-java-starting", |cluster| servers(cluster, "support/servers.py starting")),
+    long("sockets-drain", |cluster| Form::Drain.run(cluster)),
+    long("sockets-lease-lost", |cluster| with_far_clients(cluster, lease_lost)),
+    long("sockets-source-killed", |cluster| source_killed(cluster, "killed", HALF)),
+    long("sockets-target-killed", |cluster| target_killed(cluster, "killed", OTHER_HALF)),
 ];
 
 const QUICK: &str = "connection_and_listener_survive_moves unix_paths_and_descriptors \

@@ -17,14 +17,12 @@ use crate::support::scenario::{long, Scenario};
 use crate::ui::Step;
 
 pub(super) const ALL: &[Scenario] = &[
-    long("software-power-cut", power_cut).packaged().prepared_by(build_conda),
-    long("software-drain", drain).packaged().prepared_by(build_conda),
-    long("software-paths", paths::run).packaged(),
-    long("software-store", store::run).packaged(),
-    long("software-sssd", sssd::run).packaged().prepared_by(sssd::prepare),
-    long("software-distributions", distributions::run)
-        .packaged()
-        .prepared_by(distributions::prepare),
+    long("software-power-cut", power_cut).prepared_by(build_conda),
+    long("software-drain", drain).prepared_by(build_conda),
+    long("software-paths", paths::run),
+    long("software-store", store::run),
+    long("software-sssd", sssd::run).prepared_by(sssd::prepare),
+    long("software-distributions", distributions::run).prepared_by(distributions::prepare),
 ];
 
 const CHECKPOINTS: &str = "--checkpoint-every 5m";

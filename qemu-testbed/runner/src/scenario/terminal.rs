@@ -9,14 +9,13 @@ use crate::support::scripts::{play, script, script_on};
 use crate::support::servers::drain_under;
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("terminal-jobs", |cluster| play(cluster, "terminal/cases.py jobs")).packaged(),
-    long("terminal-stopped", |cluster| play(cluster, "terminal/stopped.py")).packaged(),
-    long("terminal-background", |cluster| play(cluster, "terminal/cases.py background scattered"))
-        .packaged(),
-    long("terminal-programs", programs).packaged(),
-    long("terminal-drain", |cluster| drain_under(cluster, "terminal/cases.py drain")).packaged(),
-    long("terminal-sessions-saved", sessions_saved).packaged(),
-    long("terminal-sessions-drained", sessions_drained).packaged(),
+    quick("terminal-jobs", |cluster| play(cluster, "terminal/cases.py jobs")),
+    long("terminal-stopped", |cluster| play(cluster, "terminal/stopped.py")),
+    long("terminal-background", |cluster| play(cluster, "terminal/cases.py background scattered")),
+    long("terminal-programs", programs),
+    long("terminal-drain", |cluster| drain_under(cluster, "terminal/cases.py drain")),
+    long("terminal-sessions-saved", sessions_saved),
+    long("terminal-sessions-drained", sessions_drained),
 ];
 
 fn programs(cluster: &mut Cluster) -> Result<()> {

@@ -9,10 +9,10 @@ use crate::support::outsider::{self, authorize, OUTSIDER};
 use crate::support::scenario::{long, quick, Scenario};
 
 pub(super) const ALL: &[Scenario] = &[
-    quick("via-streams", streams).packaged(),
-    long("via-keys", keys).packaged(),
-    long("via-jobs", jobs).packaged(),
-    long("via-build", build).packaged(),
+    quick("via-streams", streams),
+    long("via-keys", keys),
+    long("via-jobs", jobs),
+    long("via-build", build),
 ];
 
 const CLIENT: (usize, &str) = (OUTSIDER, "user");

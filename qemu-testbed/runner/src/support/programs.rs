@@ -63,7 +63,7 @@ impl Package {
 /// Gives a scenario equal nodes with the packaged defaults, on which it can use [`with_programs`].
 pub(crate) const fn listed(scenario: Scenario) -> Scenario {
     let prepare = || Software::ensure_programs().map(drop);
-    Scenario { has_programs: true, prepare, ..scenario.packaged().alike() }
+    Scenario { has_programs: true, prepare, ..scenario.alike() }
 }
 
 /// Runs a test while the packages are installed on all nodes. The test must end its jobs.

@@ -22,11 +22,6 @@ pub(crate) struct Scenario {
 }
 
 impl Scenario {
-    /// States the default, which is the configuration of a new installation.
-    pub(crate) const fn packaged(self) -> Self {
-        self
-    }
-
     /// Runs it on equal nodes, which earlier releases and lenders demand.
     pub(crate) const fn alike(self) -> Self {
         Self { are_unlike: false, ..self }

@@ -21,12 +21,10 @@ pub(crate) const ALL: &[Scenario] = &[
     long("balance-families", |cluster| {
         let first = cluster.seed().saturating_sub(1) * PART;
         search(cluster, first..first + PART)
-    })
-    .packaged(),
+    }),
     long("balance-families-found", |cluster| {
         drive(cluster, "--replay-file /var/tmp/family/found.txt")
-    })
-    .packaged(),
+    }),
 ];
 
 fn search(cluster: &Cluster, seeds: Range<u64>) -> Result<()> {

@@ -8,11 +8,10 @@ use crate::support::scenario::{long, Scenario};
 use crate::support::scripts::play;
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("balance-relatives", |cluster| play(cluster, "signals/compare.py relatives.py"))
-        .packaged(),
-    long("balance-waits", |cluster| play(cluster, "signals/compare.py waits.py")).packaged(),
-    long("balance-rewound", |cluster| play(cluster, "signals/compare.py rewound.py")).packaged(),
-    long("balance-returns", |cluster| play(cluster, "balance/guard.py --all")).packaged(),
+    long("balance-relatives", |cluster| play(cluster, "signals/compare.py relatives.py")),
+    long("balance-waits", |cluster| play(cluster, "signals/compare.py waits.py")),
+    long("balance-rewound", |cluster| play(cluster, "signals/compare.py rewound.py")),
+    long("balance-returns", |cluster| play(cluster, "balance/guard.py --all")),
     long("balance-intercepted", intercepted),
 ];
 

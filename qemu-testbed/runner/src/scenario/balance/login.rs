@@ -10,12 +10,12 @@ use crate::support::packages::unpack;
 use crate::support::scenario::{long, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
-    long("balance-cpu-counts", cpu_counts).packaged(),
-    long("balance-login-batch", batch).packaged(),
-    long("balance-login-terminal", |cluster| play(cluster, "terminal")).packaged(),
-    long("balance-login-disconnect", |cluster| play(cluster, "disconnect")).packaged(),
-    long("balance-login-shared", shared).packaged(),
-    long("balance-login-no-daemon", |cluster| play(cluster, "no_daemon")).packaged(),
+    long("balance-cpu-counts", cpu_counts),
+    long("balance-login-batch", batch),
+    long("balance-login-terminal", |cluster| play(cluster, "terminal")),
+    long("balance-login-disconnect", |cluster| play(cluster, "disconnect")),
+    long("balance-login-shared", shared),
+    long("balance-login-no-daemon", |cluster| play(cluster, "no_daemon")),
 ];
 
 fn cpu_counts(cluster: &mut Cluster) -> Result<()> {
