@@ -8,33 +8,28 @@ use anyhow::{ensure, Result};
 use crate::image::extras;
 use crate::support::cluster::Cluster;
 use crate::support::packages::unpack;
+use crate::support::sample::{Share, HALF};
 use crate::support::scenario::{long, Scenario};
 use crate::support::soak;
 use crate::{place, ui};
 
+/// The seed chooses one part of each suite.
 pub(crate) const ALL: &[Scenario] = &[
-    long("compare-terminals", |cluster| cpython(cluster, TERMINALS, "1/1")),
-    long("compare-files", |cluster| cpython(cluster, FILES, "1/1")),
-    long("compare-directories-1", |cluster| cpython(cluster, "test_shutil test_posixpath", "1/1")),
-    long("compare-directories-2", |cluster| cpython(cluster, "test_tempfile test_glob", "1/1")),
-    long("compare-os-1", |cluster| cpython(cluster, "test_os", "1/2")),
-    long("compare-os-2", |cluster| cpython(cluster, "test_os", "2/2")),
-    long("compare-signals", |cluster| cpython(cluster, "test_signal", "1/1")),
-    long("compare-subprocess-1", |cluster| cpython(cluster, SUBPROCESS, "1/3")),
-    long("compare-subprocess-2", |cluster| cpython(cluster, SUBPROCESS, "2/3")),
-    long("compare-subprocess-3", |cluster| cpython(cluster, SUBPROCESS, "3/3")),
-    long("compare-polling", |cluster| cpython(cluster, POLLING, "1/1")),
+    long("compare-terminals", |cluster| cpython(cluster, &[TERMINALS], WHOLE)),
+    long("compare-files", |cluster| cpython(cluster, &[FILES], WHOLE)),
+    long("compare-directories", |cluster| cpython(cluster, DIRECTORIES, WHOLE)),
+    long("compare-os", |cluster| cpython(cluster, &["test_os"], &["1/2", "2/2"])),
+    long("compare-signals", |cluster| cpython(cluster, &["test_signal"], WHOLE)),
+    long("compare-subprocess", |cluster| cpython(cluster, &[SUBPROCESS], &["1/3", "2/3", "3/3"])),
+    long("compare-polling", |cluster| cpython(cluster, &[POLLING], WHOLE)),
     // The first third is the slowest, and is therefore halved.
-    long("compare-sockets-1", |cluster| cpython(cluster, "test_socket", "1/6")),
-    long("compare-sockets-2", |cluster| cpython(cluster, "test_socket", "2/3")),
-    long("compare-sockets-3", |cluster| cpython(cluster, "test_socket", "3/3")),
-    long("compare-sockets-4", |cluster| cpython(cluster, "test_socket", "4/6")),
-    long("compare-stress-data", |cluster| stressors(cluster, "data")),
-    long("compare-stress-names", |cluster| stressors(cluster, "names")),
-    long("compare-stress-ipc", |cluster| stressors(cluster, "pipes sockets")),
-    long("compare-stress-memory", |cluster| stressors(cluster, "memory")),
+    long("compare-sockets", |it| cpython(it, &["test_socket"], &["1/6", "2/3", "3/3", "4/6"])),
+    long("compare-stress-files", |cluster| stressors(cluster, ["data", "names"])),
+    long("compare-stress-memory", |cluster| stressors(cluster, ["pipes sockets", "memory"])),
 ];
 
+const WHOLE: &[&str] = &["1/1"];
+const DIRECTORIES: &[&str] = &["test_shutil test_posixpath", "test_tempfile test_glob"];
 const TERMINALS: &str = "test_pty test_tty test_termios test_ioctl test_openpty";
 const FILES: &str = "test_fileio test_file test_stat test_fcntl test_mmap test_unicode_file \
     test_posix test_resource";
@@ -44,18 +39,23 @@ const POLLING: &str = "test_select test_poll test_epoll test_selectors _test_ein
 const SCRIPTS: &str = "qemu-testbed/scenario/compare";
 const DIFFERENCES: &str = "docs/reference/differences.md";
 
-fn cpython(cluster: &Cluster, modules: &str, part: &str) -> Result<()> {
+fn cpython(cluster: &Cluster, suites: &[&str], parts: &[&str]) -> Result<()> {
     const PACKAGE: &str = "libpython3.13-testsuite";
     const TESTS: &str = "/usr/lib/python3.13/test";
     unpack(cluster, PACKAGE)?;
-    cluster.push(1, &extras::bytecode(PACKAGE, TESTS, modules)?, "/var/tmp/bytecode.tar")?;
-    cluster.sh(1, &format!("tar -xf /var/tmp/bytecode.tar -C {TESTS}"))?;
-    drive(cluster, &format!("cpython {modules} --part {part}"))
+    for modules in Share::new(0, suites.len()).of(cluster.seed(), suites) {
+        cluster.push(1, &extras::bytecode(PACKAGE, TESTS, modules)?, "/var/tmp/bytecode.tar")?;
+        cluster.sh(1, &format!("tar -xf /var/tmp/bytecode.tar -C {TESTS}"))?;
+        for part in Share::new(0, parts.len()).of(cluster.seed(), parts) {
+            drive(cluster, &format!("cpython {modules} --part {part}"))?;
+        }
+    }
+    Ok(())
 }
 
-fn stressors(cluster: &Cluster, groups: &str) -> Result<()> {
+fn stressors(cluster: &Cluster, groups: [&str; 2]) -> Result<()> {
     unpack(cluster, "stress-ng")?;
-    drive(cluster, &format!("stressors {groups}"))
+    HALF.of(cluster.seed(), groups).try_for_each(|it| drive(cluster, &format!("stressors {it}")))
 }
 
 fn drive(cluster: &Cluster, arguments: &str) -> Result<()> {
