@@ -18,14 +18,12 @@ const RUN: Duration = Duration::from_secs(300);
 pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[])?;
     let other = Swapped::begin_on(cluster, 2, "/home/user/attacked-other.out", MIB)?;
-    // The attack loads node1 and node3, and the jobs that page between them must stay there.
-    let staying = |node, output| Swapped::begin_with(cluster, node, output, MIB, "--no-balance");
-    let own = staying(3, "/home/user/attacked-own.out")?;
+    let own = Swapped::begin_on(cluster, 3, "/home/user/attacked-own.out", MIB)?;
     [&other, &own].into_iter().try_for_each(|swapped| swapped.evict(cluster))?;
     let counting =
         cluster.run(2, &format!("-- {}", counting::idle_command("/home/user/attacked.out")))?;
     lend_on(cluster, &[3])?;
-    let hurt = staying(1, "/home/user/attacked-hurt.out")?;
+    let hurt = Swapped::begin(cluster, "/home/user/attacked-hurt.out")?;
     hurt.evict(cluster)?;
     attack(cluster, [&hurt, &own])?;
     other.look(cluster)?;

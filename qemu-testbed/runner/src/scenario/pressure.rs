@@ -32,7 +32,7 @@ pub(crate) fn build(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(1, "awk '/^MemAvailable/ { print int($2 / 1024) }' /proc/meminfo")?;
     let idle_mib = available.parse::<u64>()?.saturating_sub(FREE_MIB);
     // The balancer would relieve the node, so neither this job nor the builds are balanced.
-    let idle = Swapped::begin_with(cluster, 1, "/home/user/pressure.out", idle_mib, "")?;
+    let idle = Swapped::begin_of(cluster, "/home/user/pressure.out", idle_mib)?;
     let is_debug = image::kernel() == Kernel::Debug;
     let lasts = if is_debug { LASTS_DEBUG } else { LASTS };
     let before = evicted(cluster)?;

@@ -131,6 +131,9 @@ fn most_threads(cluster: &mut Cluster) -> Result<()> {
     let begin = "prlimit --nproc=9000 -p $(pgrep -ou user -f 'threaded most') && :>out >begin";
     cluster.sh(1, &format!("cd {} && {begin}", job.folder))?;
     job.says(":", "ready")?;
-    job.travel("2 1")?;
+    job.travel("2")?;
+    // While all threads fetch their stacks, one may wait long enough for a move to be refused.
+    cluster.fetched(1, &cluster.find(1, job.job, "threaded")?)?;
+    job.travel("1")?;
     job.finish().map(drop)
 }

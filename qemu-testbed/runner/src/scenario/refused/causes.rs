@@ -105,10 +105,14 @@ fn privileged(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(1, &format!("clusterctl job kill {job}"))?;
     }
     // A set-ID program goes home even if the job has IPC objects where it is started.
-    let undo = format!("libc.msgget(0, 0o600); os.system('{dir}/setuid 0 || echo failed')");
-    let job = Resting::start(cluster, &python("", &undo))?;
+    // The job's own `msgget` would take it home first, so root creates the queue.
+    let undo = format!("os.system('{dir}/setuid 0 || echo failed')");
+    let job = Resting::start_with(cluster, "--no-balance", &python("", &undo))?;
+    let id = cluster.find(1, job.job, "python3")?;
     job.travel("2")?;
+    cluster.sh(2, "nsenter -t $(pgrep -nu user -x python3) -i ipcmk -Q")?;
     job.says(":>undo", "undone")?;
+    cluster.sees_on(1, &id, 2)?;
     job.finish()?;
     // The last program would be placed if it ran as the job's user.
     let script = format!("{COMPILER}; {FILL_HOME}; {dir}/setpriv --reuid 0 ./cc1 -c '{REPORT}'");
