@@ -97,7 +97,8 @@ fn attend(
     loop {
         let end = client.take_output();
         // The terminal is the user's again before anything ends us.
-        client.control.disconnected();
+        let will_reconnect = within.is_none() && matches!(end, Ok(End::Cut { pipes: false, .. }));
+        client.control.disconnected(will_reconnect);
         let end = match (end, client.lost_status) {
             (Ok(end), _) => end,
             // It is not had again, and that run has ended so.
@@ -383,7 +384,7 @@ impl Client {
             End::Exited { status, lost: true, .. } if self.restart == Restart::Exec => {
                 self.lost_status = Some(*status);
             }
-            End::Cut { pipes: false, .. } => self.control.reconnecting(),
+            End::Cut { pipes: false, .. } => {}
             End::Detached(_) | End::Exited { .. } | End::Cut { .. } => return false,
         }
         self.job.is_some_and(|job| self.attach(args, job))

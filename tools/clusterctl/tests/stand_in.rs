@@ -5,6 +5,7 @@ use holon_api::request::{Attach, Reply, Request, RunInput};
 use holon_api::rows::{DrainResult, List, ModuleRow, Moved, ProcessRow, Remaining, Status};
 use holon_api::{ApiError, Code, ProcessId, API_VERSION, EXIT_NODE_LOST};
 use nix::sys::signal::{kill, Signal};
+use nix::sys::wait::{waitpid, WaitPidFlag, WaitStatus};
 use nix::unistd::Pid;
 use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt;
@@ -209,22 +210,35 @@ fn press_ctrl_z(tool: Pid) {
     }
 }
 
+/// Starts `run` as a shell with job control would, so that `SIGTSTP` stops it.
+fn stoppable(daemon: &StandIn) -> (Child, Pid) {
+    let plain = daemon.tool(&["run", "--", "make"]);
+    let mut command = Command::new("env");
+    command.arg("--default-signal=TSTP").arg(plain.get_program()).args(plain.get_args());
+    command.process_group(0).stdin(Stdio::null()).stderr(Stdio::null());
+    let child = command.spawn().expect("started");
+    let pid = Pid::from_raw(child.id().cast_signed());
+    (child, pid)
+}
+
 #[test]
 fn a_stop_before_the_report_of_the_start_reaches_the_job() {
-    for is_reconnecting in [false, true] {
+    for reconnections in 0..3 {
         let daemon = StandIn::new();
-        let plain = daemon.tool(&["run", "--", "make"]);
-        let mut command = Command::new("env");
-        command.arg("--default-signal=TSTP").arg(plain.get_program()).args(plain.get_args());
-        command.process_group(0).stdin(Stdio::null()).stderr(Stdio::null());
-        let mut child = command.spawn().expect("started");
+        let (mut child, pid) = stoppable(&daemon);
         let (mut connection, _) = daemon.asked();
-        if is_reconnecting {
+        let reconnect = |old: Connection| {
+            drop(old);
+            daemon.asked().0
+        };
+        if reconnections > 0 {
             started(&connection, false);
-            drop(connection);
-            connection = daemon.asked().0;
+            connection = reconnect(connection);
         }
-        press_ctrl_z(Pid::from_raw(child.id().cast_signed()));
+        press_ctrl_z(pid);
+        if reconnections > 1 {
+            connection = reconnect(connection);
+        }
         started(&connection, false);
         connection.socket().set_read_timeout(Some(Duration::from_secs(60))).expect("set");
         let heard = connection.receive::<RunInput>();
@@ -232,6 +246,18 @@ fn a_stop_before_the_report_of_the_start_reaches_the_job() {
         let heard = heard.expect("in time").expect("a signal").value;
         assert!(matches!(heard, RunInput::Signal { signal: libc::SIGSTOP }), "{heard:?}");
     }
+}
+
+#[test]
+fn a_second_stop_does_not_wait_for_the_daemon() {
+    let daemon = StandIn::new();
+    let (mut child, pid) = stoppable(&daemon);
+    let _unanswered = daemon.asked();
+    press_ctrl_z(pid);
+    press_ctrl_z(pid);
+    let status = waitpid(pid, Some(WaitPidFlag::WUNTRACED));
+    child.kill().and_then(|()| child.wait()).expect("ended");
+    assert_eq!(status, Ok(WaitStatus::Stopped(pid, Signal::SIGTSTP)));
 }
 
 #[test]

@@ -159,17 +159,15 @@ impl Control {
         }
     }
 
-    /// Records that the command still runs, and that this process is connecting to it again.
-    pub(super) fn reconnecting(&self) {
-        self.state.lock().is_connecting = true;
-    }
-
     /// Gives the user the terminal back, because the connection has ended.
-    pub(super) fn disconnected(&self) {
+    pub(super) fn disconnected(&self, will_reconnect: bool) {
         let mut state = self.state.lock();
         (state.raw, state.is_relaying) = (None, false);
         self.link.lost();
-        state.end_connecting();
+        match will_reconnect {
+            true => state.is_connecting = true,
+            false => state.end_connecting(),
+        }
     }
 
     /// Whether the standard input is this process's to read.
@@ -314,7 +312,8 @@ impl Control {
             }
             // A command that an older release has started would not withstand it.
             _ if withstands => drop(state.granted.attributes && self.forward(signal)),
-            _ if is_stop(signal) && state.is_connecting => {
+            // A second one gives the user a prompt, however long the daemon takes.
+            _ if is_stop(signal) && state.is_connecting && state.deferred_stop.is_none() => {
                 state.deferred_stop = Signal::try_from(signal).ok();
             }
             _ if is_stop(signal) && state.granted.job_control && self.forward(signal) => {
@@ -322,7 +321,9 @@ impl Control {
             }
             // The command leads a session, so the kernel would discard any other stop signal.
             _ if is_stop(signal) => {
-                self.forward(libc::SIGSTOP);
+                // The stop is reported if the command has job control and we do not know that yet.
+                state.has_stopped_early = self.forward(libc::SIGSTOP) && self.wants_job_control;
+                state.deferred_stop = None;
                 self.stop(state, signal, false);
             }
             _ => {
