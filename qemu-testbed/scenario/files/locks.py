@@ -205,8 +205,10 @@ def proc_shows_the_locks(s: Stage) -> None:
     s.far("for at in range(400): lock(held['posix'].fileno(), F_SETLK, F_RDLCK, 20 + 2 * at, 1)")
     s.far("put('child', b''); theirs, ready = open('child', 'r+b'), os.pipe()")
     s.far("if not (child := os.fork()): take('flock', theirs); take('posix', theirs); "
-          "os.write(ready[1], b'.'); signal.pause()")
+          "os.write(ready[1], b'.'); os.close(2); signal.pause()")
     s.far("os.read(ready[0], 1)", b".")
+    # After a return, an flock may name any process that has the file open.
+    s.far("_ = os.dup2(ready[0], theirs.fileno())")
     own, child = s.far.ask("os.getpid(), child")
     state = ("[shown('self', it) for it in held.values()], shown(child, theirs), "
              "shown(child, held['posix']), [listed(it)[:1] for it in KINDS]")

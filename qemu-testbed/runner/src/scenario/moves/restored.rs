@@ -12,7 +12,7 @@ use crate::support::sample::HALF;
 /// continues it. The mappings make the restore last long enough to be hit.
 pub(crate) fn stopped_on_return(cluster: &mut Cluster) -> Result<()> {
     let job =
-        Resting::start(cluster, &format!("MAPPINGS=4000 exec {PROGRAMS}/restored scattered"))?;
+        Resting::start(cluster, &format!("MAPPINGS=16000 exec {PROGRAMS}/restored scattered"))?;
     let id = child_of(cluster, &job)?;
     let surrogate = cluster.sh(1, "pgrep -x restored")?;
     let is_stopped = |wanted: bool| {
@@ -23,7 +23,12 @@ pub(crate) fn stopped_on_return(cluster: &mut Cluster) -> Result<()> {
         })
     };
     let mut interrupted = 0;
-    for delay in ["0", "0.05", "0.2", "0.6"] {
+    const DELAYS: [&str; 4] = ["0", "0.05", "0.2", "0.6"];
+    // When the restore begins depends on the guests' speed, so further tries fill the gaps.
+    for delay in DELAYS.into_iter().chain(["0.1", "0.4", "1", "0.02", "0.3", "1.5"]) {
+        if interrupted > 0 && !DELAYS.contains(&delay) {
+            break;
+        }
         if cluster.alive(1, &id)?.node == "node1" {
             cluster.migrate(&id, 2)?;
         }
