@@ -46,7 +46,9 @@ fn end(cluster: &Cluster, job: u32) -> Result<()> {
 
 /// The files below Holon's directories on any node that have the secret.
 fn copies(cluster: &Cluster) -> Result<String> {
-    let line = format!("grep -rlsF {SECRET} /var/lib/holon*; true");
+    // An old file with further links is the node's own software, of which there are gigabytes.
+    let files = r"find /var/lib/holon* -type f \( -links 1 -o -mmin -120 \) -print0";
+    let line = format!("{files} | xargs -0r grep -lsF {SECRET}; true");
     (1..=cluster.len()).map(|node| cluster.sh(node, &line)).collect()
 }
 
