@@ -20,8 +20,10 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let other = Swapped::begin_on(cluster, 2, "/home/user/attacked-other.out", MIB)?;
     let own = Swapped::begin_on(cluster, 3, "/home/user/attacked-own.out", MIB)?;
     [&other, &own].into_iter().try_for_each(|swapped| swapped.evict(cluster))?;
-    let counting =
-        cluster.run(2, &format!("-- {}", counting::idle_command("/home/user/attacked.out")))?;
+    let counting = cluster.run(
+        2,
+        &format!("--no-balance -- {}", counting::idle_command("/home/user/attacked.out")),
+    )?;
     lend_on(cluster, &[3])?;
     let hurt = Swapped::begin(cluster, "/home/user/attacked-hurt.out")?;
     hurt.evict(cluster)?;

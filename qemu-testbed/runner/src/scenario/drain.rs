@@ -15,8 +15,8 @@ pub(crate) fn drain(cluster: &mut Cluster) -> Result<()> {
     // The balancer could move a busy counter before `migrate` does.
     let busy = counting::command("/home/user/drain.out");
     let job = cluster.run(1, &format!("--no-balance -- {busy}"))?;
-    let bystander =
-        cluster.run(3, &format!("-- {}", counting::idle_command("/home/user/by.out")))?;
+    let bystander = cluster
+        .run(3, &format!("--no-balance -- {}", counting::idle_command("/home/user/by.out")))?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 2)?;
     let (odd_job, odd) = odd_name(cluster)?;

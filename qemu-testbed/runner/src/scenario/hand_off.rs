@@ -93,7 +93,8 @@ pub(crate) fn cut(cluster: &mut Cluster) -> Result<()> {
 
 /// The target dies while a process is handed to it: the process runs on where it was.
 pub(crate) fn target_killed(cluster: &mut Cluster) -> Result<()> {
-    let job = cluster.run(1, &format!("-- {}", counting::command("/home/user/target.out")))?;
+    let job = cluster
+        .run(1, &format!("--no-balance -- {}", counting::command("/home/user/target.out")))?;
     let id = cluster.find(1, job, "counter")?;
     // After this round trip node3 has the job's namespaces, so the next move starts at once.
     for node in [3, 1] {

@@ -18,11 +18,14 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     let job = cluster.run(1, &format!("-- sh -c '{script}'"))?;
     let id = cluster.find(1, job, "counter")?;
     cluster.migrate(&id, 3)?;
-    let bystander =
-        cluster.run(1, &format!("-- {}", counting::idle_command("/home/user/other.out")))?;
+    let bystander = cluster
+        .run(1, &format!("--no-balance -- {}", counting::idle_command("/home/user/other.out")))?;
     let again = cluster.run(
         1,
-        &format!("--on node3 --restart exec -- {}", counting::idle_command("/home/user/again.out")),
+        &format!(
+            "--no-balance --on node3 --restart exec -- {}",
+            counting::idle_command("/home/user/again.out")
+        ),
     )?;
     cluster.find(1, again, "counter")?;
     cluster.kill(3)?;

@@ -19,8 +19,8 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     eventually("the memory to be touched", SOON, || {
         Ok(cluster.sh(2, "cat /home/user/touch.out")?.contains("ready").then_some(()))
     })?;
-    let bystander =
-        cluster.run(1, &format!("-- {}", counting::idle_command("/home/user/source.out")))?;
+    let bystander = cluster
+        .run(1, &format!("--no-balance -- {}", counting::idle_command("/home/user/source.out")))?;
     cluster.sh(3, "sysctl -qw holon.postcopy.stream=0")?;
     cluster.migrate(&id, 3)?;
     ensure!(blast_names(cluster, 1, 2, &id)?, "blast node2 does not name memory of {id}");

@@ -189,7 +189,7 @@ fn moves_both_ways(cluster: &Cluster, job: u32) -> Result<()> {
             has_kept_counting(cluster, job)?;
         }
         let file = "/home/user/mixed.out";
-        let counter = cluster.run(from, &format!("-- {}", counting::command(file)))?;
+        let counter = cluster.run(from, &format!("--no-balance -- {}", counting::command(file)))?;
         cluster.migrate(&cluster.find(from, counter, "counter")?, to)?;
         counting::finished(cluster, from, counter, file)?;
     }

@@ -36,7 +36,8 @@ pub(crate) fn restart(cluster: &mut Cluster) -> Result<()> {
     evict_both(cluster, [&swapped, &ordinary])?;
     lend_on(cluster, &[2, 3])?;
     ensure!(blast_names(cluster, 3, 2, &ordinary.id)?, "blast node2 does not name {}", ordinary.id);
-    let bystander = cluster.run(1, &format!("-- {}", counting::idle_command(BYSTANDER)))?;
+    let bystander =
+        cluster.run(1, &format!("--no-balance -- {}", counting::idle_command(BYSTANDER)))?;
     // It starts after the eviction, so that it loses nothing itself.
     let child = format!(
         "cd / && clusterctl job exec {} -- setsid -f sh -c 'exec sleep 100000 >&- 2>&-'",

@@ -154,8 +154,8 @@ pub(crate) fn cut_stays(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2])?;
     let swapped = Swapped::begin(cluster, "/home/user/afar-stays.out")?;
     swapped.evict(cluster)?;
-    let bystander =
-        cluster.run(1, &format!("-- {}", counting::idle_command("/home/user/afar-by.out")))?;
+    let bystander = cluster
+        .run(1, &format!("--no-balance -- {}", counting::idle_command("/home/user/afar-by.out")))?;
     let knob = "/proc/sys/holon/swap/give_up_ms";
     let usual = cluster.sh(1, &format!("cat {knob}; echo {GIVE_UP_MS} >{knob}"))?;
     cut(cluster)?;
