@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from far_client import FarSocket, agent
-from stage import DEFAULT_RUN, PATIENCE_S, eventually, job, sh
+from stage import DEFAULT_RUN, PATIENCE_S, SOAK, eventually, job, sh
 
 FLAG = Path("/var/tmp/count-waits")
 WAITING = Path("/var/tmp/servers-waiting")
@@ -19,6 +19,8 @@ Client = socket.socket | FarSocket
 CLIENTS, ROUNDS = 10, 30
 # Without a lease, an event that crosses a reply can cost a poll.
 MARGIN = 1.05
+# With a lease no wait is allowed, so the margin needs no large number of rounds.
+LEASED_ROUNDS = ROUNDS if SOAK else 8
 SERVER = """
 import select, socket, termios, threading
 listener = socket.create_server(('0.0.0.0', 0))
@@ -102,13 +104,14 @@ def round_trips(connect: Callable[[], Client], flags: str, each: int) -> None:
                 client.send(bytes([index]))
             assert [it.recv(9) for it in clients] == [bytes([index])] * CLIENTS
 
+    measured = ROUNDS if each else LEASED_ROUNDS
     clients = [connect() for _ in range(CLIENTS)]
     server(f"many = [listener.accept()[0] for _ in range({CLIENTS})]")
-    server.begin(f"serve(many, {flags}, {CLIENTS * (ROUNDS + 3)})")
+    server.begin(f"serve(many, {flags}, {CLIENTS * (measured + 3)})")
     rounds(2)
     before = waits()
-    rounds(ROUNDS)
-    made, requests = waits() - before, CLIENTS * ROUNDS
+    rounds(measured)
+    made, requests = waits() - before, CLIENTS * measured
     assert made <= each * requests * MARGIN, f"{made} waits for {requests} requests"
     rounds(1)
     server.gave()

@@ -1,6 +1,6 @@
 """servers.py MODE [NAME...]: moves real servers while a client outside of Holon checks every reply.
 
-tour     moves each server four times, or ten times with --soak
+tour     moves the first server four times and the others twice, or each ten times with --soak
 starting moves a Java server away and back while its virtual machine starts
 drain    puts servers and downloads on node2, and waits while the scenario drains and powers it off
 killed   puts one on node2, and waits while the scenario powers a node off; the names are the
@@ -28,7 +28,7 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
-from stage import AS_USER, IS_DEBUG, PATIENCE_S, ROUTE, TIMESCALE, eventually, sh
+from stage import AS_USER, IS_DEBUG, PATIENCE_S, ROUTE, SOAK, TIMESCALE, eventually, sh
 
 DIR = Path("/home/user/servers")
 WAITING = Path("/var/tmp/servers-waiting")
@@ -381,7 +381,7 @@ def await_power_off() -> None:
 def tour(names: list[str]) -> None:
     for name in names:
         server = Server(name)
-        for node in ROUTE:
+        for node in ROUTE if SOAK or name == names[0] else ["node2", "node1"]:
             server.move(node)
         server.end()
 
@@ -514,8 +514,8 @@ class Download:
         sh(f"clusterctl job kill {self.server}")
 
 
-def clients(_names: list[str]) -> None:
-    for name in DOWNLOADS:
+def clients(names: list[str]) -> None:
+    for name in names:
         download = Download(name)
         for node in ROUTE:
             download.move(node)

@@ -4,11 +4,11 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{eventually, exit, Cluster, SOON};
 use crate::support::network::{between, without_loss};
-use crate::support::sample::{HALF, OTHER_HALF};
+use crate::support::sample::THIRD;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with};
 use crate::support::servers::{
-    await_lost_jobs, node_killed, source_killed, target_killed, Form, WAITING,
+    await_lost_jobs, node_killed, source_killed, target_killed, Form, OTHER_THIRD, WAITING,
 };
 use crate::switch::Faults;
 
@@ -23,8 +23,8 @@ pub(crate) const ALL: &[Scenario] = &[
     long("address-node-killed", |cluster| node_killed(cluster, "--addr killed restarts")),
     long("address-late-peer", late_peer),
     long("address-cut-off", cut_off),
-    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed", OTHER_HALF)),
-    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed", HALF)),
+    long("address-source-killed", |cluster| source_killed(cluster, "--addr killed", OTHER_THIRD)),
+    long("address-target-killed", |cluster| target_killed(cluster, "--addr killed", THIRD)),
 ];
 
 const QUICK: &str = "streams_continue_on_every_node";

@@ -7,6 +7,7 @@ use crate::support::cluster::{as_user, eventually, exit, Cluster, PROGRAMS, SOON
 use crate::support::counting;
 use crate::support::ledger::{reaches, Ledger};
 use crate::support::resting::Resting;
+use crate::support::sample::HALF;
 use crate::support::scripts::{installed, play, script, script_on};
 use crate::support::upgrades::boot_kernel;
 
@@ -157,7 +158,8 @@ pub(crate) fn divided(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, "clusterctl cordon node3")?;
     play(cluster, "drain/carry.py divided")?;
     // The first job is the last to leave, so the others are ahead of it.
-    for (node, stopped, fault) in [(1, 3, JOB), (1, 3, DAEMON), (2, 1, DAEMON)] {
+    let daemons = HALF.of(cluster.seed(), [(1, 3, DAEMON), (2, 1, DAEMON)]);
+    for (node, stopped, fault) in [(1, 3, JOB)].into_iter().chain(daemons) {
         let count = "$(pgrep -c -r T -f '^perl .*carry-append')";
         let wait = format!("until [ {count} -ge {stopped} ]; do sleep 0.1; done");
         let line = format!("timeout 300 sh <<'END' && {fault}\n{wait}\nEND");

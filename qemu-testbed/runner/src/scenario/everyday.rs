@@ -11,6 +11,7 @@ use crate::support::expected;
 use crate::support::module::skips;
 use crate::support::packages::unpack;
 use crate::support::resting::Resting;
+use crate::support::sample::HALF;
 use crate::support::scenario::{long, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
@@ -37,7 +38,7 @@ const FETCHED: &[(&str, &str)] = &[
 
 fn with_extras(cluster: &mut Cluster) -> Result<()> {
     unpack(cluster, PACKAGES)?;
-    all(cluster, FETCHED)
+    all(cluster, &Vec::from_iter(HALF.of(cluster.seed(), FETCHED).copied()))
 }
 
 fn all(cluster: &Cluster, programs: &[(&str, &str)]) -> Result<()> {

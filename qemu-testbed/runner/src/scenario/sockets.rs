@@ -4,10 +4,12 @@ use anyhow::Result;
 
 use crate::support::cluster::Cluster;
 use crate::support::counters;
-use crate::support::sample::{HALF, OTHER_HALF};
+use crate::support::sample::THIRD;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with, script_on};
-use crate::support::servers::{power_off, servers, source_killed, target_killed, Form, WAITING};
+use crate::support::servers::{
+    clients, power_off, servers, source_killed, target_killed, Form, OTHER_THIRD, WAITING,
+};
 
 pub(crate) const ALL: &[Scenario] = &[
     quick("sockets-move", |cluster| play(cluster, &format!("sockets/cases.py {QUICK}"))),
@@ -18,12 +20,12 @@ pub(crate) const ALL: &[Scenario] = &[
     long("speed-handover", handover),
     long("speed-proxy", |cluster| with_far_clients(cluster, round_trips)),
     long("sockets-servers", |cluster| Form::Tour.run(cluster)),
-    long("sockets-clients", |cluster| servers(cluster, "support/servers.py clients")),
+    long("sockets-clients", clients),
     long("sockets-java-starting", |cluster| servers(cluster, "support/servers.py starting")),
     long("sockets-drain", |cluster| Form::Drain.run(cluster)),
     long("sockets-lease-lost", |cluster| with_far_clients(cluster, lease_lost)),
-    long("sockets-source-killed", |cluster| source_killed(cluster, "killed", HALF)),
-    long("sockets-target-killed", |cluster| target_killed(cluster, "killed", OTHER_HALF)),
+    long("sockets-source-killed", |cluster| source_killed(cluster, "killed", THIRD)),
+    long("sockets-target-killed", |cluster| target_killed(cluster, "killed", OTHER_THIRD)),
 ];
 
 const QUICK: &str = "connection_and_listener_survive_moves unix_paths_and_descriptors \
@@ -32,7 +34,7 @@ const QUICK: &str = "connection_and_listener_survive_moves unix_paths_and_descri
 
 /// Runs a part of the cases that are not in the quick set.
 fn rest(cluster: &Cluster, part: &str) -> Result<()> {
-    play(cluster, &format!("sockets/cases.py --rest {part} {QUICK}"))
+    play(cluster, &format!("sockets/cases.py --seed {} --rest {part} {QUICK}", cluster.seed()))
 }
 
 /// Runs a script whose clients are on node3. The script ends their agent.

@@ -22,6 +22,8 @@ const LOST: &str = "/var/tmp/servers-lost";
 const SERVERS: [&[&str]; 2] =
     [&["node", "caddy", "asyncio", "nginx", "redis"], &["java", "pools", "postgres", "sqlite"]];
 const DOWNLOADS: [&str; 3] = ["curl", "git", "rsync"];
+/// It has other cases than `THIRD`.
+pub(crate) const OTHER_THIRD: Share = Share::new(1, 3);
 
 /// What happens to a server, which has either proxy sockets or its own address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +84,12 @@ impl Form {
 pub(crate) fn servers(cluster: &mut Cluster, words: &str) -> Result<()> {
     unpack(cluster, PACKAGES)?;
     play(cluster, words)
+}
+
+/// Moves a client during its download. It is not the one that the seed gives to the drain.
+pub(crate) fn clients(cluster: &mut Cluster) -> Result<()> {
+    let names = Vec::from_iter(OTHER_THIRD.of(cluster.seed(), DOWNLOADS)).join(" ");
+    servers(cluster, &format!("support/servers.py clients {names}"))
 }
 
 fn drain(cluster: &mut Cluster, words: &str) -> Result<()> {

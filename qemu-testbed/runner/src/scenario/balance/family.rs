@@ -9,18 +9,21 @@ use anyhow::{ensure, Result};
 use crate::support::cluster::Cluster;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::script;
+use crate::support::soak;
 use crate::ui;
 
 /// The seeds of the quick scenario. Each begins with another kind of descriptor.
 const FEW: Range<u64> = 0..20;
 /// How many seeds the long scenario runs: the first so many with `--seed 1`, and so on.
-const PART: u64 = 100;
+const PART: u64 = 40;
+const SOAK_PART: u64 = 100;
 
 pub(crate) const ALL: &[Scenario] = &[
     quick("balance-family", |cluster| search(cluster, FEW)),
     long("balance-families", |cluster| {
-        let first = cluster.seed().saturating_sub(1) * PART;
-        search(cluster, first..first + PART)
+        let part = if soak::is_on() { SOAK_PART } else { PART };
+        let first = cluster.seed().saturating_sub(1) * part;
+        search(cluster, first..first + part)
     }),
     long("balance-families-found", |cluster| {
         drive(cluster, "--replay-file /var/tmp/family/found.txt")

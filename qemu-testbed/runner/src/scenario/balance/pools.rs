@@ -7,6 +7,7 @@ use crate::support::balancer::forget_failures;
 use crate::support::cluster::{Cluster, PROGRAMS, SOON};
 use crate::support::packages::unpack;
 use crate::support::resting::Resting;
+use crate::support::sample::{Share, HALF, OTHER_HALF};
 use crate::support::{counters, scripts};
 
 /// Starts cases of `semaphores.c`, and waits until it prints `word`.
@@ -42,24 +43,24 @@ pub(super) fn shared_memory(cluster: &mut Cluster) -> Result<()> {
 }
 
 pub(super) fn multiprocessing(cluster: &mut Cluster) -> Result<()> {
-    spread(cluster, &["pool-fork", "pool-spawn", "pool-forkserver"])
+    spread(cluster, HALF, &["pool-fork", "pool-spawn", "pool-forkserver"])
 }
 
 pub(super) fn executors(cluster: &mut Cluster) -> Result<()> {
-    spread(cluster, &["executor-fork", "executor-spawn", "executor-forkserver"])
+    spread(cluster, OTHER_HALF, &["executor-fork", "executor-spawn", "executor-forkserver"])
 }
 
 pub(super) fn libraries(cluster: &mut Cluster) -> Result<()> {
     unpack(cluster, "python3-joblib python3-pytest python3-pytest-xdist")?;
-    spread(cluster, &["joblib", "pytest"])
+    spread(cluster, HALF, &["joblib", "pytest"])
 }
 
-/// The balancer spreads the workers of these kinds of pools, and their results are exact.
-fn spread(cluster: &Cluster, kinds: &[&str]) -> Result<()> {
+/// The balancer spreads the workers of a share of these pools, and their results are exact.
+fn spread(cluster: &Cluster, share: Share, kinds: &[&str]) -> Result<()> {
     forget_failures(cluster)?;
     // Debian's packages are found only with the `site` module.
     let program = scripts::installed(cluster, "pools/spread.py")?.replace(" -S ", " ");
-    for kind in kinds {
+    for kind in share.of(cluster.seed(), kinds) {
         let script = format!(
             "echo ready; HOME_SLOT=$(cat /proc/sys/holon/slot) {program} {kind} && echo ok \
              || echo failed"

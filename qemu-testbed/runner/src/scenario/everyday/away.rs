@@ -6,7 +6,7 @@ use crate::place;
 use crate::support::away::Shell;
 use crate::support::cluster::Cluster;
 use crate::support::packages::unpack;
-use crate::support::sample::HALF;
+use crate::support::sample::THIRD;
 
 const PACKAGES: &str = "curl git rsync zstd sqlite3 nodejs default-jre-headless";
 const SCRIPT: &str = "/var/tmp/programs.sh";
@@ -23,7 +23,7 @@ pub(super) fn all(cluster: &mut Cluster) -> Result<()> {
     let mut shell = Shell::start(cluster)?;
     let (mut stayed, mut failures) = (0, Vec::new());
     println!("| program | output | forced returns | reasons |");
-    let chosen = Vec::from_iter(HALF.of(cluster.seed(), names.lines()));
+    let chosen = Vec::from_iter(THIRD.of(cluster.seed(), names.lines()));
     for name in &chosen {
         let runs = shell
             .compare(&format!("exec sh {SCRIPT} {name}"))

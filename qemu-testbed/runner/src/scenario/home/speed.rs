@@ -3,10 +3,9 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{as_user, eventually, Cluster, PROGRAMS, SOON};
-use crate::support::counters;
+use crate::support::{counters, soak};
 use crate::switch::Faults;
 
-const JOBS: usize = 20;
 const PORTABLE: &str = "--portable --cwd /tmp --";
 const SECRET: &str = "/etc/speed-drain";
 /// The PIDs of the sleeping jobs on a node.
@@ -23,11 +22,12 @@ const PAUSES: &str = "postcopy/stream_pauses";
 pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &format!("umask 077; echo old >{SECRET}; clusterctl cordon node3"))?;
     let ahead = counters::read(cluster, 1, AHEAD)?;
+    let count: usize = if soak::is_on() { 20 } else { 8 };
     let mut jobs = vec![cluster.run_as_root(1, &format!("{PORTABLE} sleep 5801"))?];
-    jobs.extend(sleepers(cluster, JOBS - 1)?);
+    jobs.extend(sleepers(cluster, count - 1)?);
     println!("{}", cluster.sh(2, "clusterctl drain node1")?);
     cluster.sh(2, "clusterctl uncordon node1 && clusterctl uncordon node3")?;
-    has_copies(cluster, &["20 old"])?;
+    has_copies(cluster, &[format!("{count} old").as_str()])?;
     let inside = format!("nsenter -m -t $({SLEEPERS} -n -u user)");
     let readable = format!("find /etc/passwd {SECRET} /.holon -maxdepth 0 -readable");
     let user = "setpriv --reuid user --regid user --clear-groups";
@@ -38,7 +38,7 @@ pub(super) fn run(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(1, &format!("touch -r {SECRET} /tmp/time; echo new >{SECRET}"))?;
     cluster.sh(1, &format!("touch -r /tmp/time {SECRET}; rm /tmp/time"))?;
     // One of these jobs has received the copy.
-    end(cluster, jobs.drain(..JOBS - 1))?;
+    end(cluster, jobs.drain(..count - 1))?;
     let later = sleepers(cluster, 3)?;
     downtime_us(cluster, later[0])?;
     jobs.push(overtakes_pages(cluster, later[1], later[2])?);

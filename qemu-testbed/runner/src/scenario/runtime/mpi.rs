@@ -12,6 +12,7 @@ use crate::place;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::ledger::is_protected;
 use crate::support::programs::{self, compile_mpi, with_programs, Package};
+use crate::support::sample::{Share, HALF, OTHER_HALF};
 use crate::support::scenario::{long, Scenario};
 use crate::support::scripts;
 
@@ -65,10 +66,11 @@ impl Ring {
         Ok(Self { library, job })
     }
 
-    fn start_both(cluster: &Cluster, options: &str) -> Result<Vec<Self>> {
+    /// Starts a job with the library that the seed chooses, or with each under `--soak`.
+    fn start_share(cluster: &Cluster, share: Share, options: &str) -> Result<Vec<Self>> {
         let line = |it| format!("clusterctl run -d {options} -- {} ./ring rest", launcher(it));
         let start = |it| Self::start(cluster, it, &line(it));
-        let all = LIBRARIES.into_iter().map(start).collect::<Result<Vec<_>>>()?;
+        let all = share.of(cluster.seed(), LIBRARIES).map(start).collect::<Result<Vec<_>>>()?;
         all.iter().try_for_each(|it| it.computes(cluster)).map(|()| all)
     }
 
@@ -120,7 +122,7 @@ fn source() -> Result<String> {
 
 /// Ordinary jobs are saved to a file and restored, and then leave their home.
 fn drain(cluster: &mut Cluster) -> Result<()> {
-    let mut rings = Ring::start_both(cluster, "")?;
+    let mut rings = Ring::start_share(cluster, HALF, "")?;
     for ring in &mut rings {
         let (job, file) = (ring.job, format!("{WORK}/saved"));
         let line = format!(
@@ -142,7 +144,7 @@ fn drain(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn power_cut(cluster: &mut Cluster) -> Result<()> {
-    let rings = Ring::start_both(cluster, "--checkpoint-every 15s")?;
+    let rings = Ring::start_share(cluster, OTHER_HALF, "--checkpoint-every 15s")?;
     let number = |row: &serde_json::Value| row["checkpoint"]["number"].as_u64().unwrap_or(0);
     let show = |it: &Ring| cluster.json(WATCHER, &format!("job show {}", it.job));
     let before = rings.iter().map(|it| Ok(number(&show(it)?))).collect::<Result<Vec<_>>>()?;

@@ -12,11 +12,14 @@ use crate::support::cluster::{as_user, eventually, Cluster, Process, SOON};
 use crate::support::programs::{listed, with_programs, Package};
 use crate::support::runtimes::{drain_and_return, program, run_at, Disturb, Job, Program};
 use crate::support::scenario::{long, Scenario};
-use crate::support::scripts;
+use crate::support::{scripts, soak};
 
 pub(crate) const ALL: &[Scenario] = &[
     listed(long("runtime-torch-balanced", |cluster| run(cluster, THREE_WORKERS, balanced::<0>))),
-    listed(long("runtime-torch-long", |cluster| run(cluster, THREE_WORKERS, balanced::<300>))),
+    listed(long("runtime-torch-long", |cluster| {
+        let steps: Disturb = if soak::is_on() { balanced::<300> } else { balanced::<90> };
+        run(cluster, THREE_WORKERS, steps)
+    })),
     listed(long("runtime-torch-moved", |cluster| run(cluster, ONE_WORKER, moved))),
     listed(long("runtime-torch-drained", |cluster| run(cluster, THREE_WORKERS, drained))),
     listed(long("runtime-torch-saved", |cluster| run(cluster, THREE_WORKERS, saved))),
