@@ -4,31 +4,35 @@ use anyhow::{ensure, Context, Result};
 
 use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, SOON};
-use crate::support::joining;
 use crate::support::network::without_loss;
 use crate::support::packages::unpack_on;
 use crate::support::postgres::{self, Client};
+use crate::support::{joining, soak};
 
-/// Follows `docs/guide/services.md`: a new cluster, a drain, and a power cut.
+/// Follows `docs/guide/services.md`: a new cluster, a drain, and with `--soak` a power cut.
+/// `service-fault-daemon` has the same power cut, with a database that is faster to set up.
 pub(super) fn postgresql(cluster: &mut Cluster) -> Result<()> {
     postgres::install(cluster)?;
     joining::unconfigure(cluster)?;
     joining::form(cluster, true)?;
-    let second = drain_and_cut(cluster).with_context(|| describe(cluster, "postgresql"))?;
-    cluster.boot(second)?;
-    eventually("the mirror to be in sync again", 3 * SOON, || {
+    start_and_drain(cluster).with_context(|| describe(cluster, "postgresql"))?;
+    if soak::is_on() {
+        let home = postgres::home(cluster)?;
+        postgres::during(cluster, Client::Watchful, |cluster| cluster.kill(home))
+            .with_context(|| describe(cluster, "postgresql"))?;
+        cluster.boot(home)?;
+    }
+    eventually("the mirror to be in sync", 3 * SOON, || {
         Ok((cluster.json(3, "volume list")?["items"][0]["state"] == "ok").then_some(()))
     })?;
     remove(cluster, "postgresql")?;
     joining::restore(cluster)
 }
 
-/// Returns the node that is off.
-fn drain_and_cut(cluster: &mut Cluster) -> Result<usize> {
-    let first = postgres::start(cluster)?;
-    ensure!(!postgres::drain(cluster, first)?.is_broken, "the drain has broken a connection");
-    let second = postgres::home(cluster)?;
-    postgres::during(cluster, Client::Watchful, |cluster| cluster.kill(second)).map(|_| second)
+fn start_and_drain(cluster: &mut Cluster) -> Result<()> {
+    let home = postgres::start(cluster)?;
+    ensure!(!postgres::drain(cluster, home)?.is_broken, "the drain has broken a connection");
+    Ok(())
 }
 
 /// Unsynced, mapped, locked and deleted files survive moves, a refusal and a failed mount.

@@ -8,6 +8,7 @@ use crate::instance::ready;
 use crate::process::quote;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::packages::unpack_on;
+use crate::support::sample::HALF;
 use crate::support::scenario::{long, quick, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
@@ -121,7 +122,8 @@ fn daemons(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(3, &format!("clusterctl job wait {job} --timeout 2m; [ $? = 137 ]")).map(drop)
 }
 
-/// The packaged files work and move, and keep their data when all nodes lose power.
+/// The packaged files work and move, and keep their data when all nodes lose power. With every
+/// other seed, that power cut is left to `service-fault-power`.
 fn examples(cluster: &mut Cluster) -> Result<()> {
     const REDIS: &str = "REDISCLI_AUTH=secret timeout 60 redis-cli -e -h 10.77.0.131";
     const PAGE: &str = "timeout 60 bash -c 'exec 3<>/dev/tcp/10.77.0.132/80; \
@@ -147,13 +149,15 @@ fn examples(cluster: &mut Cluster) -> Result<()> {
     (1..=3).try_for_each(|node| cluster.sh(node, "sync").map(drop))?;
     cluster.sh(3, &format!("{PAGE} && {REDIS} set word kept"))?;
 
-    (1..=3).try_for_each(|node| cluster.kill(node))?;
-    for node in 1..=3 {
-        cluster.instance().start(node, Boot::Cold)?;
+    if HALF.of(cluster.seed(), [()]).next().is_some() {
+        (1..=3).try_for_each(|node| cluster.kill(node))?;
+        for node in 1..=3 {
+            cluster.instance().start(node, Boot::Cold)?;
+        }
+        (1..=3).try_for_each(|node| ready::booted(cluster.instance(), node, Boot::Cold))?;
+        (1..=3).try_for_each(|node| cluster.sees_up(node, 3))?;
+        SERVICES.iter().try_for_each(|(name, _)| healthy(cluster, name, 1).map(drop))?;
     }
-    (1..=3).try_for_each(|node| ready::booted(cluster.instance(), node, Boot::Cold))?;
-    (1..=3).try_for_each(|node| cluster.sees_up(node, 3))?;
-    SERVICES.iter().try_for_each(|(name, _)| healthy(cluster, name, 1).map(drop))?;
     cluster.sh(3, &format!("{PAGE} && {REDIS} get word | grep kept"))?;
     for (name, _) in SERVICES {
         stop(cluster, name)?;

@@ -1,4 +1,4 @@
-//! PostgreSQL on a mirror returns by itself from faults other than the plain loss of a node.
+//! PostgreSQL on a mirror returns by itself from faults of its nodes, disks and network.
 //!
 //! The faults are independent of each other, and work with the database on either node.
 
@@ -11,20 +11,22 @@ use crate::instance::ready;
 use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::postgres::database::{self, add_vlan, Database, Fault, ADDRESS, VLAN};
+use crate::support::sample::OTHER_HALF;
 use crate::support::scenario::{long, Scenario};
 
 pub(crate) const ALL: &[Scenario] = &[
     prepared(long("service-fault-full", |it| survives(it, &[FULL_DISK, LOST_INTERFACE]))),
-    prepared(long("service-fault-daemon", |it| survives(it, &[DEAD_DAEMON]))),
+    prepared(long("service-fault-daemon", |it| survives(it, &[DEAD_DAEMON, LOST_HOME]))),
     prepared(long("service-fault-hung", |it| survives(it, &[HUNG_DISK]))),
     prepared(long("service-fault-absent", |it| survives(it, &[LONG_ABSENCE]))),
     prepared(long("service-fault-standby", |it| survives(it, &[HUNG_STANDBY]))),
-    prepared(long("service-fault-power", |it| survives(it, &[RESTORED_DISK, POWER_CUT]))),
+    prepared(long("service-fault-power", power)),
 ];
 
 const FULL_DISK: Fault = ("fault: a full disk", full_disk);
 const LOST_INTERFACE: Fault = ("fault: a lost interface", lost_interface);
 const DEAD_DAEMON: Fault = ("fault: a dead daemon", dead_daemon);
+const LOST_HOME: Fault = ("fault: a power cut of the home", lost_home);
 const HUNG_DISK: Fault = ("fault: a hung disk", hung_disk);
 const HUNG_STANDBY: Fault = ("fault: a hung disk under the other copy", hung_standby);
 const LONG_ABSENCE: Fault = ("fault: a node that returns after a long time", long_absence);
@@ -42,6 +44,13 @@ const fn prepared(scenario: Scenario) -> Scenario {
 /// It starts on node1, which also coordinates the takeovers while it works.
 fn survives(cluster: &mut Cluster, faults: &[Fault]) -> Result<()> {
     database::survives(cluster, "service apply --on node1", faults)
+}
+
+/// With every other seed, it is `service-examples` that cuts the power of all nodes.
+fn power(cluster: &mut Cluster) -> Result<()> {
+    let mut faults = vec![RESTORED_DISK];
+    faults.extend(OTHER_HALF.of(cluster.seed(), [POWER_CUT]));
+    survives(cluster, &faults)
 }
 
 /// The database avoids a node whose disk is full, but runs there when no other copy is left. Each
@@ -116,6 +125,12 @@ fn has_notified(cluster: &Cluster, failover: &str) -> Result<()> {
     })?;
     ensure!(lines == [failover], "the hook has heard {lines:?} instead of {failover:?}");
     (1..=3).try_for_each(|node| cluster.sh(node, &format!("rm {HOOK} {NOTIFIED}")).map(drop))
+}
+
+fn lost_home(db: &mut Database<'_>) -> Result<()> {
+    let (home, _) = db.nodes()?;
+    db.fails_over(|db| db.cluster.kill(home))?;
+    db.cluster.boot(home)
 }
 
 /// The packaged health check writes nothing, and keeps passing.
