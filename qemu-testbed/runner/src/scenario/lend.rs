@@ -6,16 +6,14 @@ use crate::place;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
 use crate::support::ledger::{reaches, Ledger};
 use crate::support::outsider::{self, OUTSIDER};
+use crate::support::sample::THIRD;
 
 const LOG: &str = "/run/lend.log";
-/// The tasks of `lent.py` that exceed a limit, and why the lender returns each.
-const EXCESSES: [(&str, &str); 5] = [
-    ("allocate", "the lent disk space is full"),
-    ("write", "the lent disk space is full"),
-    ("fault", "the lent disk space is full"),
-    ("map", "refused it memory"),
-    ("memory", "out of the lent memory"),
-];
+/// The tasks of `lent.py` that fill the disk, among which the seed chooses.
+const FILLERS: [&str; 3] = ["allocate", "write", "fault"];
+/// Those that exceed another limit, and why the lender returns each.
+const EXCESSES: [(&str, &str); 2] =
+    [("map", "refused it memory"), ("memory", "out of the lent memory")];
 
 /// A job is declined, handed back and lent again, and then survives the lender's power cut.
 pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
@@ -24,7 +22,7 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     // The outsider gets a fresh disk at the end.
     cluster.sh(OUTSIDER, "sed -i '/^Package: jq$/,/^$/d' /var/lib/dpkg/status")?;
     lend(cluster, "")?;
-    let (directory, command) = (&ledger.directory, ledger.command());
+    let (directory, command) = (&ledger.directory, format!("{} hurry", ledger.command()));
     let job = cluster
         .run(1, &format!("--may-leave --checkpoint-every 5s --cwd {directory} -- {command}"))?;
     says(cluster, job, "the lender lacks software")?;
@@ -81,17 +79,20 @@ pub(crate) fn limits(cluster: &mut Cluster) -> Result<()> {
     prepare(cluster)?;
     refusals(cluster)?;
     works_in_a_groups_directory(cluster)?;
+    let fillers = THIRD.of(cluster.seed(), FILLERS).map(|it| (it, "the lent disk space is full"));
+    let excesses = Vec::from_iter(fillers.chain(EXCESSES));
     let greedy: Vec<u32> =
-        EXCESSES.iter().map(|(task, _)| start(cluster, task)).collect::<Result<_>>()?;
+        excesses.iter().map(|(task, _)| start(cluster, task)).collect::<Result<_>>()?;
     lend(cluster, "--cpus 1 --memory 64M --disk 128M")?;
-    for (job, (_, why)) in greedy.into_iter().zip(EXCESSES) {
+    for (job, (_, why)) in greedy.into_iter().zip(&excesses) {
         says(cluster, job, why)?;
         ends_at_home(cluster, job)?;
     }
     late_result(cluster)?;
     cluster.sh(OUTSIDER, "systemctl restart holond")?;
     is_clean(cluster)?;
-    cluster.sh(1, "! test -e ~user/lent-allocate/result && rm -r ~user/lent-*")?;
+    let (filler, _) = excesses[0];
+    cluster.sh(1, &format!("! test -e ~user/lent-{filler}/result && rm -r ~user/lent-*"))?;
     outsider::rejoin(cluster)
 }
 

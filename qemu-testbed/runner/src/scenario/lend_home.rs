@@ -61,7 +61,7 @@ fn play(cluster: &mut Cluster, ledger: &Ledger) -> Result<()> {
 fn start(cluster: &Cluster, ledger: &Ledger) -> Result<u32> {
     // The replica goes to node2, which a takeover therefore prefers.
     cluster.sh(LENDER, "clusterctl cordon $(hostname)")?;
-    let (directory, command) = (&ledger.directory, ledger.command());
+    let (directory, command) = (&ledger.directory, format!("{} hurry", ledger.command()));
     let job = cluster
         .run(1, &format!("--may-leave --checkpoint-every 10s --cwd {directory} -- {command}"))?;
     let line = format!(

@@ -13,6 +13,7 @@ use crate::support::environments::{
     self, build_conda, is_restored, protect, set_up, start_over, Job, Project, OBSERVER,
 };
 use crate::support::nfs::{with_nfs, SHARED};
+use crate::support::sample::{Share, HALF, OTHER_HALF};
 use crate::support::scenario::{long, Scenario};
 use crate::ui::Step;
 
@@ -27,13 +28,14 @@ pub(super) const ALL: &[Scenario] = &[
 
 const CHECKPOINTS: &str = "--checkpoint-every 5m";
 
-/// Starts a job with checkpoints from each kind of environment.
-fn start_all(cluster: &Cluster) -> Result<Vec<Job>> {
+/// Starts a job with checkpoints from each kind of environment in a share.
+fn start_all(cluster: &Cluster, share: Share) -> Result<Vec<Job>> {
     let step = Step::start("install the environments, and run the plain commands");
     let all =
-        [("virtual", Virtual), ("of-conda", Conda), ("user-site", UserSite), ("inside", Inside)];
-    set_up(cluster, &all.map(|it| it.1))?;
-    let projects = all.iter().map(|(name, kind)| Project::new(cluster, name, *kind, "six"));
+        [("virtual", Virtual), ("inside", Inside), ("of-conda", Conda), ("user-site", UserSite)];
+    let kinds = Vec::from_iter(share.of(cluster.seed(), all));
+    set_up(cluster, &Vec::from_iter(kinds.iter().map(|it| it.1)))?;
+    let projects = kinds.iter().map(|(name, kind)| Project::new(cluster, name, *kind, "six"));
     let projects = projects.collect::<Result<Vec<_>>>()?;
     step.done();
     let step = Step::start("start the jobs");
@@ -48,11 +50,11 @@ fn finish_all(cluster: &mut Cluster, jobs: &[Job]) -> Result<()> {
 }
 
 /// Only the home has a group of the user, and an NFS mount that no job uses. After the takeover,
-/// two jobs move on to the last node.
+/// half of the jobs move on to the last node.
 fn power_cut(cluster: &mut Cluster) -> Result<()> {
     with_nfs(cluster, OBSERVER, |cluster| {
         (2..=3).try_for_each(|node| cluster.sh(node, &format!("umount {SHARED}")).map(drop))?;
-        let jobs = start_all(cluster)?;
+        let jobs = start_all(cluster, HALF)?;
         let step = Step::start("wait for their protection");
         jobs.iter().try_for_each(|job| protect(cluster, job.number).map(drop))?;
         step.done();
@@ -62,7 +64,7 @@ fn power_cut(cluster: &mut Cluster) -> Result<()> {
         let homes = jobs.iter().map(|job| is_restored(cluster, job.number));
         let homes = homes.collect::<Result<Vec<_>>>()?;
         step.done();
-        for (job, home) in jobs.iter().zip(homes).step_by(3) {
+        for (job, home) in jobs.iter().zip(homes).take(jobs.len() / 2) {
             let other = if home == "node2" { "node3" } else { "node2" };
             cluster.sh(2, &as_user(&format!("clusterctl job move {} --to {other}", job.number)))?;
         }
@@ -72,8 +74,10 @@ fn power_cut(cluster: &mut Cluster) -> Result<()> {
 
 /// Ordinary jobs from large environments leave too. They cannot return for a missing file.
 fn drain(cluster: &mut Cluster) -> Result<()> {
-    let mut jobs = start_all(cluster)?;
-    for (name, kind) in [("ordinary", Conda), ("ordinary-inside", Inside)] {
+    let mut jobs = start_all(cluster, OTHER_HALF)?;
+    // Conda is at an even position in both lists, so it has been installed if it is chosen here.
+    let ordinary = [("ordinary", Conda), ("ordinary-inside", Inside)];
+    for (name, kind) in OTHER_HALF.of(cluster.seed(), ordinary) {
         jobs.push(Project::new(cluster, name, kind, "six")?.start(cluster, "-d")?);
     }
     let step = Step::start("drain node1");

@@ -120,7 +120,7 @@ fn full_disk(cluster: &Cluster, job: u32) -> Result<()> {
 }
 
 fn start(cluster: &Cluster, node: usize, ledger: &Ledger, interval: &str) -> Result<u32> {
-    let (directory, command) = (&ledger.directory, ledger.command());
+    let (directory, command) = (&ledger.directory, format!("{} hurry", ledger.command()));
     cluster.run(node, &format!("--checkpoint-every {interval} --cwd {directory} -- {command}"))
 }
 

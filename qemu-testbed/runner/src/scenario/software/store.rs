@@ -9,10 +9,10 @@ use crate::support::environments::Environment::Virtual;
 use crate::support::environments::{describe, protect, set_up, start_over, Project};
 use crate::support::module::AWAIT_INITS;
 use crate::support::released::UNLOAD;
+use crate::support::soak;
 use crate::ui::Step;
 
 const REPLICA: usize = 2;
-const JOBS: usize = 4;
 /// The size of a file in the environment. No other file has it.
 const LARGE_MB: u64 = 101;
 /// What stored checkpoints leave free on a guest's disk, and room for some of them.
@@ -38,7 +38,8 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     protect(cluster, jobs[0].number)?;
     step.done();
     let before = used_mb(cluster)?;
-    while jobs.len() < JOBS {
+    let count = if soak::is_on() { 4 } else { 2 };
+    while jobs.len() < count {
         let step = Step::start("start and protect another job");
         jobs.push(project.start(cluster, CHECKPOINTS)?);
         let nodes = protect(cluster, jobs[jobs.len() - 1].number)?["checkpoint"]["nodes"].take();

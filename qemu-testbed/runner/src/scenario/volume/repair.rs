@@ -7,6 +7,7 @@ use crate::instance::ready;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::packages;
 use crate::support::reboots::go_down;
+use crate::support::sample::HALF;
 use crate::support::volumes::{
     finish, has_lines, is_whole, refused, start, succeeds, synced, writes, DOWN, IMAGE,
 };
@@ -175,15 +176,18 @@ pub(crate) fn lost(cluster: &mut Cluster) -> Result<()> {
     })
 }
 
-/// node2 reboots three times amid a repair, with writes that it has not synced. From the second
-/// time, a process keeps the mount busy until the network has gone. The third finds no daemon.
+/// node2 reboots amid a repair, with writes that it has not synced. From the second time, a process
+/// keeps the mount busy until the network has gone. The seed chooses whether the daemon still runs.
 pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     let hold = "systemd-run -p DefaultDependencies=no -p Type=exec env -C /mnt sleep infinity";
     (1..=2).try_for_each(|node| packages::unpack_on(cluster, node, "drbd-utils"))?;
     cluster.sh(3, "clusterctl volume create data --mirror node1,node2 --size 20M")?;
     cluster.sh(2, MOUNT)?;
     let stop = format!("{hold} && systemctl stop holond");
-    for (round, then) in [":", hold, stop.as_str()].into_iter().enumerate() {
+    let mut rounds = vec![":"];
+    rounds.extend(HALF.of(cluster.seed(), [hold, stop.as_str()]));
+    let written = Vec::from_iter((0..rounds.len()).map(|round| round.to_string())).join("\n");
+    for (round, then) in rounds.into_iter().enumerate() {
         cluster.sh(2, &format!("{then} && echo {round} >>/mnt/note"))?;
         let said = go_down(cluster)?;
         let is_busy = round > 0;
@@ -206,7 +210,7 @@ pub(crate) fn reboot(cluster: &mut Cluster) -> Result<()> {
     (1..=2).try_for_each(|node| {
         let read = format!("e2fsck -fn {IMAGE} >&2 && debugfs -R 'cat note' {IMAGE} && rm {IMAGE}");
         let note = cluster.sh(node, &read)?;
-        ensure!(note == "0\n1\n2", "the copy on node{node} has {note:?}");
+        ensure!(note == written, "the copy on node{node} has {note:?}");
         Ok(())
     })
 }
