@@ -203,7 +203,7 @@ def proc_shows_the_locks(s: Stage) -> None:
     s.far("for kind in KINDS: take(kind, held[kind])")
     # These are more than one reply of the home holds.
     s.far("for at in range(400): lock(held['posix'].fileno(), F_SETLK, F_RDLCK, 20 + 2 * at, 1)")
-    s.far("put('child', b''); theirs, ready = open('child', 'r+b'), os.pipe()")
+    s.far("put('child', b''); theirs, ready = open('child', 'r+b', 0), os.pipe()")
     s.far("if not (child := os.fork()): take('flock', theirs); take('posix', theirs); "
           "os.write(ready[1], b'.'); os.close(2); signal.pause()")
     s.far("os.read(ready[0], 1)", b".")
