@@ -69,6 +69,14 @@ fn objects(cluster: &mut Cluster, ways: &str) -> Result<()> {
 /// node1 is drained and powered off under a worker, a parallel build and an ordinary job with
 /// sockets, which were all started there.
 fn drain(cluster: &mut Cluster) -> Result<()> {
+    // Beside a build, the other nodes can need minutes to store node1's installation, and the
+    // half-closed connections would expire meanwhile. These jobs make them keep it.
+    let mut keepers = Vec::new();
+    for node in [2, 3] {
+        let job = cluster.run(1, "--portable --cwd / -- sleep 9000")?;
+        cluster.sh(1, &format!("clusterctl job move {job} --to node{node}"))?;
+        keepers.push(job);
+    }
     let worker = Worker::start(cluster, "", "")?;
     // The build must still be running in the drain, and some of the sockets have timeouts.
     let project = Project::shared(cluster)?;
@@ -88,5 +96,8 @@ fn drain(cluster: &mut Cluster) -> Result<()> {
     worker.finish(cluster)?;
     build.finish(cluster)?;
     cluster.start(1)?;
+    for job in keepers {
+        cluster.sh(2, &format!("clusterctl job kill {job}"))?;
+    }
     cluster.sh(2, "clusterctl uncordon node1").map(drop)
 }
