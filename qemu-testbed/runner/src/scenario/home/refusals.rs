@@ -75,8 +75,8 @@ fn by_job(cluster: &Cluster) -> Result<()> {
 
     // A file that still has another name can change, so a copy would not do. Only the files
     // of packages are exempt.
-    const LINK: &str = "/etc/holon-link";
-    cluster.sh(1, &format!("ln /etc/debian_version {LINK}"))?;
+    const LINK: &str = "/usr/local/share/holon-link";
+    cluster.sh(1, &format!("ln /usr/share/common-licenses/BSD {LINK}"))?;
     let job = cluster.run(1, &portable(&format!("exec 5<{LINK}")))?;
     cluster.find(1, job, "sleep 1000")?;
     cluster.sh(1, &format!("rm {LINK}"))?;
