@@ -22,7 +22,8 @@ const HEADER: &str = "\
 # Seconds per scenario on two cores without KVM, from which `test --shard` forms its parts.
 # `test --save-durations` records them. Most were measured beside a second cluster, as in
 # `test --all`, and are shorter on an idle host. An estimate is an earlier measurement, scaled by
-# the share of the work that is left; the next measurement replaces it.
+# the share of the work that is left, and by the mean gain of the scenarios that were measured
+# again. The next measurement replaces it.
 ";
 /// Follows the seconds of a scenario that has not been measured in its present form.
 const ESTIMATE: &str = " estimate";
@@ -151,15 +152,12 @@ mod tests {
     /// Tests grow as a product of their cases. The budget may only fall, and the aim is 480.
     #[test]
     fn the_full_set_keeps_to_its_budget() {
-        const FULL_SET_MINUTES_MAX: u32 = 950;
+        const FULL_SET_MINUTES_MAX: u32 = 550;
         const SCENARIO_S_MAX: u32 = 10 * 60;
         const REMEDY: &str = "let the seed choose among repetitions, with support::sample";
-        /// Each of these is one sequence, and has yet to be split. The list may only shrink.
-        const TOO_LONG: [&str; 4] =
-            ["checkpoint-reboot", "home-drain", "service-postgresql", "upgrade-release"];
         let Durations(entries) = Durations::load().expect("valid");
         for (name, Entry { seconds, .. }) in &entries {
-            let fits = *seconds <= SCENARIO_S_MAX || TOO_LONG.contains(&name.as_str());
+            let fits = *seconds <= SCENARIO_S_MAX;
             assert!(fits, "{name} takes {seconds} s; split it, or {REMEDY}");
         }
         let minutes = entries.values().map(|entry| entry.seconds).sum::<u32>().div_ceil(60);
