@@ -85,10 +85,11 @@ fn by_job(cluster: &Cluster) -> Result<()> {
 }
 
 fn by_target(cluster: &Cluster) -> Result<()> {
-    // The files of a node's services are not copied.
+    // A file of a node's services is not copied, unless everybody may read it.
     const CACHE: &str = "/run/systemd/holon-test";
     for (node, text) in [(1, "one"), (2, "two")] {
-        cluster.sh(node, &format!("echo {text} >{CACHE}"))?;
+        cluster
+            .sh(node, &format!("install -o user -m 600 /dev/null {CACHE}; echo {text} >{CACHE}"))?;
     }
     let worker = Worker::start(cluster, "", &format!("exec 5<{CACHE};"))?;
     let job = worker.0;
