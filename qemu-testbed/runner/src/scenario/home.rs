@@ -88,7 +88,7 @@ fn drain(cluster: &mut Cluster) -> Result<()> {
     let result = cluster.json(2, "drain node1 --carry")?;
     let mut outcomes = result["jobs"].as_array().into_iter().flatten();
     let has_port =
-        outcomes.any(|it| it["job"] == job && it["ports"].to_string().contains("\"udp [::1]:"));
+        outcomes.any(|it| it["job"] == job && it["ports"].to_string().contains("\"udp 127.0.0.1:"));
     ensure!(result["safe"] == true && has_port, "the drain has reported {result}");
     cluster.kill(1)?;
     cluster.sees_up(2, 2)?;
