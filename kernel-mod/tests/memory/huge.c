@@ -13,7 +13,7 @@
  * The usual number of huge pages: five that huge_parts() modifies, and one that it leaves intact.
  */
 #define UNITS 6ull
-/* Enough for tests that use at most two in a special way. */
+/* The number of huge pages for tests that change at most two of them. */
 #define FEW 3ull
 
 /* Counts the huge pages in the VMAs that overlap the range. */

@@ -4,11 +4,11 @@ use anyhow::{ensure, Result};
 
 use crate::support::cluster::{eventually, exit, Cluster, SOON};
 use crate::support::network::{between, without_loss};
-use crate::support::sample::THIRD;
+use crate::support::sample::{OTHER_THIRD, THIRD};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with};
 use crate::support::servers::{
-    await_lost_jobs, node_killed, source_killed, target_killed, Form, OTHER_THIRD, WAITING,
+    await_lost_jobs, node_killed, source_killed, target_killed, Form, WAITING,
 };
 use crate::switch::Faults;
 

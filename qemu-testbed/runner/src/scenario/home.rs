@@ -70,7 +70,7 @@ fn objects(cluster: &mut Cluster, ways: &str) -> Result<()> {
 /// sockets, which were all started there.
 fn drain(cluster: &mut Cluster) -> Result<()> {
     // Beside a build, the other nodes can need minutes to store node1's installation, and the
-    // half-closed connections would expire meanwhile. These jobs make them keep it.
+    // half-closed connections would expire meanwhile. These jobs make them store it in advance.
     let mut keepers = Vec::new();
     for node in [2, 3] {
         let job = cluster.run(1, "--portable --cwd / -- sleep 9000")?;

@@ -4,11 +4,11 @@ use anyhow::Result;
 
 use crate::support::cluster::Cluster;
 use crate::support::counters;
-use crate::support::sample::THIRD;
+use crate::support::sample::{OTHER_THIRD, THIRD};
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::{play, play_with, script_on};
 use crate::support::servers::{
-    clients, power_off, servers, source_killed, target_killed, Form, OTHER_THIRD, WAITING,
+    clients, power_off, servers, source_killed, target_killed, Form, WAITING,
 };
 
 pub(crate) const ALL: &[Scenario] = &[

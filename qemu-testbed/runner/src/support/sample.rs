@@ -13,6 +13,7 @@ pub(crate) struct Share {
 pub(crate) const HALF: Share = Share::new(0, 2);
 pub(crate) const OTHER_HALF: Share = Share::new(1, 2);
 pub(crate) const THIRD: Share = Share::new(0, 3);
+pub(crate) const OTHER_THIRD: Share = Share::new(1, 3);
 
 impl Share {
     pub(crate) const fn new(number: usize, parts: usize) -> Self {

@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 use super::counters::{self, until_changed, OFFERED};
 use super::network::between;
 use super::packages::unpack;
-use super::sample::{Share, THIRD};
+use super::sample::{Share, OTHER_THIRD, THIRD};
 use super::scripts::{play, play_with};
 use super::soak;
 use crate::image::{self, Kernel};
@@ -22,8 +22,6 @@ const LOST: &str = "/var/tmp/servers-lost";
 const SERVERS: [&[&str]; 2] =
     [&["node", "caddy", "asyncio", "nginx", "redis"], &["java", "pools", "postgres", "sqlite"]];
 const DOWNLOADS: [&str; 3] = ["curl", "git", "rsync"];
-/// It has other cases than `THIRD`.
-pub(crate) const OTHER_THIRD: Share = Share::new(1, 3);
 
 /// What happens to a server, which has either proxy sockets or its own address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -93,7 +93,8 @@ struct State {
 }
 
 impl State {
-    /// Raises the deferred signal again, because its handling may wait for the calling thread.
+    /// Hands the deferred signal to the signal thread. Handling it here could wait for a report
+    /// that only the calling thread reads.
     fn end_connecting(&mut self) {
         self.is_connecting = false;
         if let Some(signal) = self.deferred_stop.take() {
@@ -312,7 +313,7 @@ impl Control {
             }
             // A command that an older release has started would not withstand it.
             _ if withstands => drop(state.granted.attributes && self.forward(signal)),
-            // A second one gives the user a prompt, however long the daemon takes.
+            // Only the first stop signal waits, so that a second one works without the daemon.
             _ if is_stop(signal) && state.is_connecting && state.deferred_stop.is_none() => {
                 state.deferred_stop = Signal::try_from(signal).ok();
             }

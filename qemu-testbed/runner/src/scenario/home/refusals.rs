@@ -85,7 +85,7 @@ fn by_job(cluster: &Cluster) -> Result<()> {
 }
 
 fn by_target(cluster: &Cluster) -> Result<()> {
-    // A file of a node's services is not copied, unless everybody may read it.
+    // A file of a node's services is not copied, unless it is world-readable.
     const CACHE: &str = "/run/systemd/holon-test";
     for (node, text) in [(1, "one"), (2, "two")] {
         cluster

@@ -11,6 +11,7 @@ use crate::support::sample::HALF;
 /// `SIGSTOP` to the surrogate stops the process at any moment of its return, and `SIGCONT`
 /// continues it. The mappings make the restore last long enough to be hit.
 pub(crate) fn stopped_on_return(cluster: &mut Cluster) -> Result<()> {
+    const DELAYS: [&str; 4] = ["0", "0.05", "0.2", "0.6"];
     let job =
         Resting::start(cluster, &format!("MAPPINGS=16000 exec {PROGRAMS}/restored scattered"))?;
     let id = child_of(cluster, &job)?;
@@ -23,8 +24,7 @@ pub(crate) fn stopped_on_return(cluster: &mut Cluster) -> Result<()> {
         })
     };
     let mut interrupted = 0;
-    const DELAYS: [&str; 4] = ["0", "0.05", "0.2", "0.6"];
-    // When the restore begins depends on the guests' speed, so further tries fill the gaps.
+    // The time of the restore depends on the guests' speed. If all delays miss it, try others.
     for delay in DELAYS.into_iter().chain(["0.1", "0.4", "1", "0.02", "0.3", "1.5"]) {
         if interrupted > 0 && !DELAYS.contains(&delay) {
             break;
