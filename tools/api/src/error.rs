@@ -47,7 +47,20 @@ codes! {
     RunNotFound 127 "run: the command was not found"
 }
 
-/// An error with its cause and its remedy. Only `code` is meant for programs.
+/// A case that a program has to tell from the other errors with the same [`Code`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Case {
+    /// holond is set up on this node but is not running, so the request was not sent.
+    DaemonStopped,
+    /// Every node has answered, and none knows the job.
+    UnknownToAll,
+    /// A case of a later release.
+    #[serde(other)]
+    Other,
+}
+
+/// An error with its cause and its remedy. Only `code` and `case` are meant for programs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiError {
     /// The class of the error, which determines the exit status.
@@ -62,12 +75,16 @@ pub struct ApiError {
     /// The setting of a service that has caused it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub setting: Option<Setting>,
+    /// Which of the errors with this code it is, where that matters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub case: Option<Case>,
 }
 
 impl ApiError {
     /// An error with no advice.
     pub fn new(code: Code, what: impl Into<String>, why: impl fmt::Display) -> Self {
-        Self { code, what: what.into(), why: why.to_string(), fix: String::new(), setting: None }
+        let (what, why) = (what.into(), why.to_string());
+        Self { code, what, why, fix: String::new(), setting: None, case: None }
     }
 
     /// The same with advice.
@@ -81,6 +98,13 @@ impl ApiError {
     #[must_use]
     pub fn about(mut self, setting: impl Into<Option<Setting>>) -> Self {
         self.setting = setting.into();
+        self
+    }
+
+    /// The same, marked as this case.
+    #[must_use]
+    pub fn with_case(mut self, case: Case) -> Self {
+        self.case = Some(case);
         self
     }
 

@@ -33,7 +33,7 @@ pub mod trace;
 pub mod volume;
 pub mod workspace;
 
-pub use error::{ApiError, Code};
+pub use error::{ApiError, Case, Code};
 pub use event::EventKind;
 pub use id::ProcessId;
 pub use state::{NodeState, ProcessState};

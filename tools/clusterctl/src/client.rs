@@ -5,7 +5,7 @@ use crate::output;
 use crate::ssh::tunnel::Session;
 use holon_api::frame::Connection;
 use holon_api::request::{Reply, Request};
-use holon_api::{ApiError, Code};
+use holon_api::{ApiError, Case, Code};
 use std::io;
 use std::os::fd::RawFd;
 use std::os::unix::net::UnixStream;
@@ -44,7 +44,7 @@ pub(crate) fn connect_to(socket: &Path) -> Result<Connection, ApiError> {
 }
 
 fn unreachable(error: &io::Error) -> ApiError {
-    let why = match error.kind() {
+    let (why, case) = match error.kind() {
         io::ErrorKind::PermissionDenied => {
             let why = "only root and members of the group holon may use it";
             return ApiError::new(Code::Permission, "cannot connect to holond", why).fix(
@@ -62,11 +62,11 @@ fn unreachable(error: &io::Error) -> ApiError {
                 .fix("to use a cluster from here, add `--via USER@NODE`");
         }
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
-            "it is not running on this node".to_owned()
+            ("it is not running on this node".to_owned(), Some(Case::DaemonStopped))
         }
-        _ => error.to_string(),
+        _ => (error.to_string(), None),
     };
-    ApiError::new(Code::NotReady, "cannot connect to holond", why)
+    ApiError { case, ..ApiError::new(Code::NotReady, "cannot connect to holond", why) }
         .fix("start it with `systemctl start holond`; its log is `journalctl -u holond`")
 }
 

@@ -26,7 +26,7 @@ use holon_api::inherit::Granted;
 use holon_api::request::{
     Attach, Reply, Request, Resources, Restart, RunSpec, WindowSize, REQUEST_LEN_MAX,
 };
-use holon_api::{ApiError, Code};
+use holon_api::{ApiError, Case, Code};
 use inherit::Warnings;
 use input::Input;
 use nix::sys::signal::{SigSet, Signal};
@@ -35,7 +35,7 @@ use std::ffi::OsStr;
 use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::thread;
 use std::time::{Duration, Instant};
 use streams::Streams;
@@ -142,6 +142,25 @@ fn attend(
     }
 }
 
+/// Connects, and waits for a daemon that is restarting, so that an upgrade leaves no gap in a sweep
+/// that is being submitted. The `blocked` signals have their usual effect during the wait.
+fn await_daemon(args: &Args, blocked: &SigSet) -> Result<Connection, ApiError> {
+    let (end, notice) = (Instant::now() + RESTART_TIME, Once::new());
+    loop {
+        match client::connect(args) {
+            Err(error) if error.case == Some(Case::DaemonStopped) && Instant::now() < end => {}
+            result => return result,
+        }
+        notice.call_once(|| {
+            let seconds = RESTART_TIME.as_secs();
+            output::note(&format!("clusterctl: holond is not running; waiting up to {seconds} s"));
+        });
+        let _ = blocked.thread_unblock();
+        thread::sleep(RESTART_PAUSE);
+        let _ = blocked.thread_block();
+    }
+}
+
 /// Runs the user's shell as a balanced job; its exit status.
 pub(crate) fn shell(args: &Args, on: Option<String>) -> Result<u8, ApiError> {
     let shell = std::env::var_os("SHELL").filter(|it| !it.is_empty());
@@ -203,7 +222,9 @@ impl Client {
         let cant =
             |error: std::io::Error| ApiError::new(Code::RunFailed, "cannot start the job", error);
         check_len(&spec)?;
-        let link = Arc::new(Link::new(client::connect(args)?));
+        let connection =
+            if run.queue { await_daemon(args, signals) } else { client::connect(args) };
+        let link = Arc::new(Link::new(connection?));
         let client = Self {
             control: Control::start(&link, &spec, signals).map_err(|it| cant(it.into()))?,
             link,

@@ -410,3 +410,42 @@ fn assert_printed_unchanged(samples: &std::path::Path) {
     }
     assert_eq!(count, 6);
 }
+
+/// A submission that has found the socket of a daemon that has exited, and has said so.
+fn submit_without_daemon() -> (tempfile::TempDir, Child) {
+    let daemon = StandIn::new();
+    let mut command = daemon.tool(&["run", "-q", "--", "true"]);
+    let StandIn { dir, listener } = daemon;
+    drop(listener);
+    let path = dir.path().join("socket");
+    // A child of another test may share the listener until its exec.
+    while std::os::unix::net::UnixStream::connect(&path).is_ok() {
+        std::thread::yield_now();
+    }
+    let mut child = command.spawn().expect("started");
+    let mut said = String::new();
+    let mut stderr = std::io::BufReader::new(child.stderr.as_mut().expect("a pipe"));
+    std::io::BufRead::read_line(&mut stderr, &mut said).expect("read");
+    assert!(said.contains("waiting"), "{said}");
+    (dir, child)
+}
+
+#[test]
+fn a_submission_outlasts_a_restart_of_the_daemon() {
+    let (dir, child) = submit_without_daemon();
+    let listener = UnixListener::bind(dir.path().join("new")).expect("bound");
+    std::fs::rename(dir.path().join("new"), dir.path().join("socket")).expect("renamed");
+    let (connection, request) = StandIn { dir, listener }.asked();
+    assert!(matches!(request, Request::Run(spec) if spec.queue));
+    started(&connection, false);
+    let output = child.wait_with_output().expect("ended");
+    assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"7\n"[..]));
+}
+
+#[test]
+fn a_signal_ends_a_submission_that_waits_for_the_daemon() {
+    let (_dir, mut child) = submit_without_daemon();
+    kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM).expect("sent");
+    let status = child.wait().expect("ended");
+    assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(libc::SIGTERM));
+}

@@ -10,16 +10,15 @@ use nix::unistd::{chown, Gid, Group, Uid};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) fn listen(api: &Arc<Api>) -> Result<()> {
-    let _ = fs::remove_file(SOCKET_PATH);
-    let listener = UnixListener::bind(SOCKET_PATH)
-        .with_context(|| format!("cannot listen on {SOCKET_PATH}"))?;
-    admit_group()?;
+    let listener =
+        bind(Path::new(SOCKET_PATH)).with_context(|| format!("cannot listen on {SOCKET_PATH}"))?;
     log::info!("{} (slot {}) is ready", api.node.name(), api.node.own());
     notify_systemd("READY=1");
     let clients = Arc::new(Clients::default());
@@ -36,8 +35,18 @@ pub(crate) fn listen(api: &Arc<Api>) -> Result<()> {
     Ok(())
 }
 
+/// The socket gets its name last, so that a client that waits for it is never refused permission.
+fn bind(path: &Path) -> Result<UnixListener> {
+    let draft = path.with_extension("new");
+    let _ = fs::remove_file(&draft);
+    let listener = UnixListener::bind(&draft)?;
+    admit_group(&draft)?;
+    fs::rename(&draft, path)?;
+    Ok(listener)
+}
+
 /// Lets the group's members connect. Each request is then authorized by the caller's UID.
-fn admit_group() -> Result<()> {
+fn admit_group(socket: &Path) -> Result<()> {
     let group = Group::from_name(GROUP).ok().flatten().map(|group| group.gid);
     if group.is_none() {
         log::error!(
@@ -45,8 +54,8 @@ fn admit_group() -> Result<()> {
              --system {GROUP}`, add users to it, and restart holond"
         );
     }
-    chown(SOCKET_PATH, Some(Uid::from_raw(0)), group.or(Some(Gid::from_raw(0))))?;
-    fs::set_permissions(SOCKET_PATH, Permissions::from_mode(0o660)).context(SOCKET_PATH)
+    chown(socket, Some(Uid::from_raw(0)), group.or(Some(Gid::from_raw(0))))?;
+    Ok(fs::set_permissions(socket, Permissions::from_mode(0o660))?)
 }
 
 /// Serves a client on a new thread, or closes the connection if there are too many clients.

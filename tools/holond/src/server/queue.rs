@@ -19,7 +19,7 @@ use holon_api::frame::Connection;
 use holon_api::queue::{QueueReply, QueueRequest, Selection, Sweep, SweepEnd};
 use holon_api::request::{Reply, RunSpec};
 use holon_api::rows::List;
-use holon_api::{ApiError, Code, ProcessId};
+use holon_api::{ApiError, Case, Code, ProcessId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -139,7 +139,7 @@ fn find(api: &Api, caller: Caller, job: u32, what: &str) -> Result<(u32, Found),
     let Some((slot, found)) = found else {
         let error = ApiError::new(Code::NotFound, what, "no such job");
         return Err(match names(api, silent).join(", ").as_str() {
-            "" => error.fix("see `clusterctl job list --all`"),
+            "" => error.with_case(Case::UnknownToAll).fix("see `clusterctl job list --all`"),
             nodes => error.fix(format!("if it is from {nodes}, try again when that node is up")),
         });
     };
