@@ -41,9 +41,10 @@ pub struct Config {
     pub rto_max: Duration,
     /// The queueing delay that congestion control ignores as noise.
     pub queue_slack: Duration,
-    /// How long an acknowledgement may be delayed so that it can be combined. It is not scaled.
+    /// How long the acknowledgement of a single packet may wait for a reply to carry it. One that
+    /// travels alone wakes both nodes, and so costs about as much as the reply.
     pub ack_delay: Duration,
-    /// Multiplies all durations except `ack_delay`. Use 1 on hardware, and more on emulated CPUs.
+    /// Multiplies all durations. Use 1 on hardware, and more on emulated CPUs.
     pub timescale: u32,
     /// The module version advertised in the handshake. The transport does not interpret it.
     pub module_version: u32,
@@ -71,7 +72,7 @@ impl Config {
             rto_min: Duration::from_ms(10),
             rto_max: Duration::from_ms(500),
             queue_slack: Duration::from_us(50),
-            ack_delay: Duration::from_ms(1),
+            ack_delay: Duration::from_ms(2),
             timescale: 1,
             module_version: 1,
             features: 0,
@@ -115,6 +116,7 @@ impl Config {
             &mut self.rto_min,
             &mut self.rto_max,
             &mut self.queue_slack,
+            &mut self.ack_delay,
         ] {
             *time = time.times(scale);
         }
