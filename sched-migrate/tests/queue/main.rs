@@ -29,6 +29,32 @@ fn a_sweep_keeps_each_cpu_busy_with_one_job() {
 }
 
 #[test]
+fn no_cpu_waits_for_a_short_job_to_arrive() {
+    let world = small(0, vec![Task { placing_ms: 2000, ..task(4, 10) }; 180]).finished();
+    assert!(world.now_ms <= 130_000, "{} ms instead of 120 s", world.now_ms);
+    assert_eq!(world.running_max, 8, "each other node has one more job, and the home none");
+}
+
+#[test]
+fn long_jobs_get_a_cpu_each_even_after_short_ones() {
+    let tasks = (0..60).map(|index| task(if index < 30 { 4 } else { 300 }, 10));
+    let mut world = small(0, tasks.map(|it| Task { placing_ms: 2000, ..it }).collect());
+    world.run_until(600_000);
+    world.running_max = 0;
+    assert_eq!(world.finished().running_max, 6);
+}
+
+#[test]
+fn a_second_users_only_job_starts_at_its_home() {
+    for home in 0..3 {
+        let second = Task { user: 1, home, arrives_ms: 10_000, placing_ms: 5000, ..task(60, 10) };
+        let mut world = small(0, [vec![task(60, 10); 12], vec![second]].concat());
+        world.run_until(10_500);
+        assert_eq!(world.cpu_of(1), CPU, "from home {home}");
+    }
+}
+
+#[test]
 fn large_nodes_fill_up_within_seconds_even_if_each_job_has_its_own_script() {
     let tasks = (0..600).map(|program| Task { program, ..task(60, 20) });
     let mut world = World::new(4, 64, 64 << 30, 0, tasks.collect());
@@ -109,6 +135,7 @@ fn any_mix_finishes_without_a_kill_if_swap_space_equals_ram() {
                 work_ms: rng.between(200, 20_000),
                 sizes: [if rng.coin() { size } else { 5 * MIB }, size],
                 stays_home: rng.one_in(10),
+                placing_ms: 0,
             }
         }));
         let world = World::new(nodes, cpus, RAM, RAM, tasks).finished();

@@ -28,11 +28,15 @@ pub(crate) struct Task {
     pub(crate) sizes: [u64; 2],
     /// It returns home at once, as for its files.
     pub(crate) stays_home: bool,
+    /// How long it takes to get to another node.
+    pub(crate) placing_ms: u64,
 }
 
 struct Job {
     task: Task,
     node: u32,
+    /// When it begins to compute.
+    runs_from_ms: u64,
     done_ms: u64,
     memory: u64,
     cpu: u64,
@@ -119,7 +123,9 @@ impl World {
     /// Returns whether a job has ended.
     fn compute(&mut self, node: &Node) -> bool {
         let mut counts = BTreeMap::<u32, u64>::new();
-        for it in self.running.values().filter(|it| it.node == node.slot && !it.is_paused) {
+        let now_ms = self.now_ms;
+        let computes = |it: &Job| !it.is_paused && it.runs_from_ms <= now_ms;
+        for it in self.running.values().filter(|it| it.node == node.slot && computes(it)) {
             *counts.entry(it.task.user).or_default() += 1;
         }
         let mut users = Vec::from_iter(counts);
@@ -132,7 +138,11 @@ impl World {
         }
         let mut ended = Vec::new();
         for (job, it) in self.running.iter_mut().filter(|it| it.1.node == node.slot) {
-            it.cpu = if it.is_paused { 0 } else { rates[&it.task.user] };
+            if it.runs_from_ms == now_ms && it.node != it.task.home && it.task.placing_ms > 0 {
+                let experience = self.experience.entry((it.task.home, it.task.user)).or_default();
+                experience.placed(*job, now_ms);
+            }
+            it.cpu = if computes(it) { rates[&it.task.user] } else { 0 };
             let work_ms = (STEP_MS * it.cpu).div_ceil(CPU);
             it.done_ms += work_ms;
             let size = it.task.sizes[usize::from(2 * it.done_ms > it.task.work_ms)];
@@ -150,7 +160,7 @@ impl World {
 
     fn end(&mut self, job: u32) {
         let Some(Job { task, .. }) = self.running.remove(&job) else { return };
-        self.experience.entry((task.home, task.user)).or_default().ended(job, true);
+        self.experience.entry((task.home, task.user)).or_default().ended(job, true, self.now_ms);
         for it in self.reported.uses.iter().filter(|it| it.job == job) {
             self.reported.nodes[it.node as usize].available += it.memory;
         }
@@ -205,6 +215,7 @@ impl World {
             node: *node,
             need: of(task).expect(task.program).0,
             is_settled: of(task).is_settled(job),
+            idle: of(task).idle(job, self.now_ms),
         });
         let lines = self.waiting.values().map(|all| {
             let Task { home, user, program, arrives_ms: since_ms, .. } = all[0];
@@ -228,8 +239,9 @@ impl World {
         self.starts.push((user, self.now_ms));
         let (job, node) = (self.starts.len() as u32, if task.stays_home { home } else { node });
         self.experience.entry((home, user)).or_default().started(job, task.program, self.now_ms);
-        self.running
-            .insert(job, Job { task, node, done_ms: 0, memory: 0, cpu: 0, is_paused: false });
+        let runs_from_ms = self.now_ms + if node == home { 0 } else { task.placing_ms };
+        let new = Job { task, node, runs_from_ms, done_ms: 0, memory: 0, cpu: 0, is_paused: false };
+        self.running.insert(job, new);
         true
     }
 }

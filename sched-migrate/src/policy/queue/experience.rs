@@ -1,25 +1,36 @@
-//! What the jobs of a sweep have shown about their memory.
+//! What the jobs of a sweep have shown about their memory and their duration.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     vec::Vec,
 };
 
-use super::Need;
+use super::{Need, CPU};
 
 /// How many ended jobs are remembered.
 const ENDED_MAX: usize = 64;
 /// A job is settled when it has hardly grown for this long, or at the latest at the second age.
 const CALM_MS: u64 = 400;
 const SETTLED_AGE_MS: u64 = 10_000;
+/// The most of a CPU that a job's placement is taken to leave idle. Placements also slow each other
+/// down, so without a limit, each further job would make room for yet another.
+const IDLE_MAX: u64 = CPU / 3;
 
 struct Run {
     program: u64,
     started_ms: u64,
+    /// How long its command has taken to get to another node.
+    placing_ms: u64,
     peak: u64,
     /// When its memory has last grown, and to what. Absent until it is first measured.
     grown: Option<(u64, u64)>,
     is_settled: bool,
+}
+
+struct Ended {
+    program: u64,
+    peak: u64,
+    life_ms: u64,
 }
 
 /// The jobs of one user on one home. A *program* is any number that similar jobs have in common.
@@ -29,15 +40,23 @@ struct Run {
 #[derive(Default)]
 pub struct Experience {
     running: BTreeMap<u32, Run>,
-    /// The program and the peak of each, oldest first.
-    ended: VecDeque<(u64, u64)>,
+    /// Oldest first.
+    ended: VecDeque<Ended>,
 }
 
 impl Experience {
     /// A job has started.
     pub fn started(&mut self, job: u32, program: u64, now_ms: u64) {
-        let run = Run { program, started_ms: now_ms, peak: 0, grown: None, is_settled: false };
+        let (started_ms, is_settled) = (now_ms, false);
+        let run = Run { program, started_ms, placing_ms: 0, peak: 0, grown: None, is_settled };
         self.running.entry(job).or_insert(run);
+    }
+
+    /// A job's command has begun to run on another node.
+    pub fn placed(&mut self, job: u32, now_ms: u64) {
+        if let Some(run) = self.running.get_mut(&job) {
+            run.placing_ms = now_ms.saturating_sub(run.started_ms);
+        }
     }
 
     /// A job has this much memory on the node where it has the most.
@@ -51,14 +70,27 @@ impl Experience {
     }
 
     /// A job has ended. One that has failed at once says nothing about the others.
-    pub fn ended(&mut self, job: u32, has_succeeded: bool) {
+    pub fn ended(&mut self, job: u32, has_succeeded: bool, now_ms: u64) {
         let Some(run) = self.running.remove(&job) else { return };
         if has_succeeded || run.is_settled {
             if self.ended.len() == ENDED_MAX {
                 self.ended.pop_front();
             }
-            self.ended.push_back((run.program, run.peak));
+            let life_ms = now_ms.saturating_sub(run.started_ms);
+            self.ended.push_back(Ended { program: run.program, peak: run.peak, life_ms });
         }
+    }
+
+    /// The share of a placed job's life in which its CPU waits for it to arrive. It is expected to
+    /// live as long as most that have ended, so this is nothing for long jobs, and for the first.
+    pub fn idle(&self, job: u32, now_ms: u64) -> u64 {
+        let Some(run) = self.running.get(&job).filter(|it| it.placing_ms > 0) else { return 0 };
+        let siblings = self.ended.iter().filter(|it| it.program == run.program);
+        let mut lives = Vec::from_iter(siblings.map(|it| it.life_ms));
+        lives.sort_unstable();
+        let Some(usual_ms) = lives.get(lives.len() / 2) else { return 0 };
+        let life_ms = now_ms.saturating_sub(run.started_ms).max(*usual_ms).max(1);
+        (run.placing_ms.saturating_mul(CPU) / life_ms).min(IDLE_MAX)
     }
 
     /// Whether a running job's memory has stopped growing at some time.
@@ -73,7 +105,8 @@ impl Experience {
     /// each job. It is trusted only as far as there have been different ones.
     pub fn expect(&self, program: u64) -> (Need, u32) {
         let settled = self.running.values().filter(|it| it.is_settled);
-        let all = settled.map(|it| (it.program, it.peak)).chain(self.ended.iter().copied());
+        let ended = self.ended.iter().map(|it| (it.program, it.peak));
+        let all = settled.map(|it| (it.program, it.peak)).chain(ended);
         let is_known = all.clone().any(|it| it.0 == program);
         let is_like = |other: u64| !is_known || other == program;
         let mut peaks = Vec::from_iter(all.clone().filter(|it| is_like(it.0)).map(|it| it.1));

@@ -58,6 +58,8 @@ pub struct Claim {
     pub need: Need,
     /// Whether its memory has stopped growing.
     pub is_settled: bool,
+    /// The CPU time that jobs like it leave unused on that node, because they take long to arrive.
+    pub idle: u64,
 }
 
 /// The jobs of one user that wait on one home. The oldest stands for all of them.
@@ -251,6 +253,7 @@ impl Cluster {
             let [usual, most] = [it.need.usual, it.need.most].map(|it| it.saturating_sub(memory));
             if let Some(place) = places.get_mut(&it.node) {
                 place.claim(it.user, CPU.saturating_sub(cpu), Need { usual, most }, it.is_settled);
+                place.queued_cpu = place.queued_cpu.saturating_sub(it.idle);
             }
         }
         let mut cpu = BTreeMap::<u32, u64>::new();
@@ -298,15 +301,20 @@ impl Cluster {
         let open = with_cpu.clone().filter(|it| !it.is_held);
         let fitting = open.clone().filter(|it| it.fits(line.need, largest));
         let is_calm = |it: &&Place| it.unsettled.get(&user).is_none_or(|n| *n < line.unsettled_max);
-        // A job at home depends on no other node. In a sweep, however, the home also starts all
-        // jobs and serves their files, so it gets its last job last.
+        // A job at home starts sooner, and depends on no other node. In a sweep, however, the home
+        // also starts all jobs and serves their files, so it gets its last job last.
         let is_alone = line.count == 1 && self.cpu_of(user) == 0;
         let rank = |it: &&Place| {
             let own_part = (it.cpu_of(user) + CPU) / u64::from(it.node.cpus.max(1));
             let is_home = it.node.slot == line.home;
             let room = it.room().saturating_sub(it.promised.usual);
             let free = (2 * it.free_cpus() - i64::from(is_home)).max(0);
-            (is_alone && is_home && is_free(it), free, core::cmp::Reverse(own_part), room)
+            (
+                is_alone && is_home && (is_free(it) || !has_free),
+                free,
+                core::cmp::Reverse(own_part),
+                room,
+            )
         };
         if let Some(best) = fitting.clone().filter(is_calm).max_by_key(rank) {
             return Ok(best.node.slot);

@@ -33,8 +33,8 @@ pub(crate) struct State {
     pub(crate) jobs_whole_since: Option<String>,
     /// Whether the last wait for a job number from the log was in vain.
     pub(super) numbering_failed: bool,
-    /// Whether jobs wait in this home's queue, and it runs no more of its own than it has CPUs. A
-    /// free CPU elsewhere is then for the next of them, which is cheaper to place than one to move.
+    /// Whether this home's queue is starting jobs, and runs no more here than there are CPUs. A
+    /// free CPU elsewhere is then for the next job, which is cheaper to place than one to move.
     pub(crate) queue_fills_cpus: bool,
     /// The cordon state of each node.
     pub(crate) cordons: Cordons,

@@ -12,10 +12,13 @@ use crossbeam_channel::{bounded, Receiver, Sender};
 use holon_api::arg;
 use holon_api::id::SLOTS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// The most ended jobs whose records are kept. Jobs with and without a log are counted
 /// separately, so that frequent logins do not push out the results of detached jobs.
 const ENDED_MAX: usize = 256;
+/// After this many changes, every watcher is notified.
+const TELL_ALL_EVERY: u64 = 256;
 /// Numbers from here on are allocated without a quorum, a million for each slot. The ordinary
 /// numbers below wrap around.
 const LONELY_FIRST: u32 = holon_cluster_state::JOB_NUMBER_MAX + 1;
@@ -43,8 +46,19 @@ pub(crate) struct JobTable {
     /// The wait status, by job and PID, of commands that exited before their start was recorded.
     early_exits: BTreeMap<(u32, u32), i32>,
     /// The channels that are notified of changes.
-    watchers: Vec<Sender<()>>,
+    watchers: Vec<Watcher>,
     generation: u64,
+}
+
+struct Watcher {
+    news: Sender<()>,
+    is_wanted: Box<dyn Fn(&JobRecord) -> bool + Send>,
+}
+
+impl fmt::Debug for Watcher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watcher").finish_non_exhaustive()
+    }
 }
 
 impl JobTable {
@@ -60,16 +74,31 @@ impl JobTable {
 
     /// Returns a channel that is notified after changes. Notifications are coalesced.
     pub(crate) fn watch(&mut self) -> Receiver<()> {
-        let (sender, news) = bounded(1);
-        self.watchers.push(sender);
-        news
+        self.watch_if(|_| true)
+    }
+
+    /// Like [`Self::watch`], for the changes that leave a record for which `is_wanted` holds. A
+    /// record changes many times in a job's life, and each change would wake all watchers.
+    pub(crate) fn watch_if(
+        &mut self,
+        is_wanted: impl Fn(&JobRecord) -> bool + Send + 'static,
+    ) -> Receiver<()> {
+        let (news, receiver) = bounded(1);
+        self.watchers.push(Watcher { news, is_wanted: Box::new(is_wanted) });
+        receiver
     }
 
     /// Notifies the watchers without blocking. One that has a pending notification needs no other.
-    fn tell(&mut self) {
+    fn tell(&mut self, job: u32) {
         self.generation += 1;
-        self.watchers
-            .retain(|watcher| !matches!(watcher.try_send(()), Err(e) if e.is_disconnected()));
+        // Only a notification shows that nobody listens any more, so all get one now and then.
+        let record =
+            self.records.get(&job).filter(|_| !self.generation.is_multiple_of(TELL_ALL_EVERY));
+        self.watchers.retain(|it| {
+            let is_due = record.is_none_or(|record| (it.is_wanted)(record));
+            let is_gone = || it.news.try_send(()).is_err_and(|error| error.is_disconnected());
+            !(is_due && is_gone())
+        });
     }
 
     /// All records, ordered by job number.
@@ -88,10 +117,11 @@ impl JobTable {
         record.drop_unneeded();
         // A record from an earlier version may have a whole script as its command.
         record.command = arg::shortened(record.command);
-        self.records.insert(record.job, record);
+        let job = record.job;
+        self.records.insert(job, record);
         self.forget_old(true);
         self.forget_old(false);
-        self.tell();
+        self.tell(job);
         true
     }
 
@@ -117,7 +147,7 @@ impl JobTable {
         record.revise(now_rfc3339);
         record.drop_unneeded();
         let changed = record.clone();
-        self.tell();
+        self.tell(job);
         Some(changed)
     }
 
@@ -141,7 +171,7 @@ impl JobTable {
         let has_output = std::mem::replace(&mut record.checkpoints.released, last.log) != last.log;
         record.checkpoints.last = Some(last);
         if has_output {
-            self.tell();
+            self.tell(job);
         }
     }
 
@@ -480,5 +510,19 @@ mod tests {
         assert!(table.get(2).is_none());
         assert_eq!(table.all().count(), ENDED_MAX + 1);
         assert_eq!(table.last_number(), 999);
+    }
+
+    #[test]
+    fn a_watcher_is_woken_only_for_its_records_and_dropped_in_the_end() {
+        let mut table = JobTable::default();
+        let ends = table.watch_if(JobRecord::has_ended);
+        table.merge(record(1, 0));
+        assert!(ends.try_recv().is_err());
+        table.change(1, |record| record.forge().state = JobState::Ended);
+        assert!(ends.try_recv().is_ok());
+        drop(ends);
+        table.merge(record(2, 0));
+        (0..TELL_ALL_EVERY).for_each(|_| drop(table.change(2, |_| ())));
+        assert!(table.watchers.is_empty());
     }
 }

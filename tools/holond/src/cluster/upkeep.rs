@@ -82,7 +82,7 @@ fn adopt_grants(cluster: &Arc<Cluster>, adopted: &mut BTreeMap<u32, Position>) {
 
 /// Proposes the entries that nobody waits for.
 pub(super) fn maintain(cluster: &Arc<Cluster>) {
-    let (log, jobs) = (watch(cluster), cluster.state().jobs.watch());
+    let (log, jobs) = (watch(cluster), cluster.state().jobs.watch_if(grants::may_need_entry));
     let (mut has_changed, mut reported) = (true, None);
     loop {
         let problem = step(cluster, &mut has_changed).err().map(|error| error.why);

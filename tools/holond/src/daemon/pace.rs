@@ -25,8 +25,7 @@ pub(crate) struct Due {
     pub(crate) weights: bool,
     /// Trim logs and clean up after jobs.
     pub(crate) jobs: bool,
-    /// As part of that, advance the jobs that are finishing or changing their home, and trim the
-    /// logs of those that have ended.
+    /// As part of that, advance the jobs that are finishing or changing their home.
     pub(crate) transitions: bool,
 }
 
@@ -120,6 +119,14 @@ mod tests {
             jobs.note_namespaces(&JobRecord { balance, ..record(3, home) }, home);
             assert_eq!(minute(&jobs, &mut pace).0, polls);
         }
+    }
+
+    #[test]
+    fn a_queued_job_causes_no_polls() {
+        let (jobs, mut pace) = settled();
+        let queued = JobRecord { balance: true, queued: Some(Box::default()), ..record(3, 0) };
+        jobs.note_namespaces(&queued, 0);
+        assert_eq!(minute(&jobs, &mut pace).0, 0);
     }
 
     #[test]

@@ -150,7 +150,7 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         }
         replicas::rehearsal::tick(&daemon.checkpoints);
         if due.jobs {
-            logs::cut(&daemon.jobs, due.transitions);
+            logs::cut(&daemon.jobs, count.is_multiple_of(SLOW_TICKS));
             daemon.supervision.tick();
             daemon.cpus.review();
             placement::prepare_peers(&daemon.placement);

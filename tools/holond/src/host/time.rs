@@ -7,6 +7,11 @@ pub(crate) fn now_rfc3339() -> String {
     rfc3339(Timestamp::now())
 }
 
+/// The time this long ago.
+pub(crate) fn ago(time: Duration) -> String {
+    rfc3339(Timestamp::now().checked_sub(time).unwrap_or(Timestamp::UNIX_EPOCH))
+}
+
 /// How long ago a time was; zero if it is invalid, or ahead of this node's clock.
 pub(crate) fn age(time: &str) -> Duration {
     let since = time.parse().ok().map(|then| Timestamp::now().duration_since(then));

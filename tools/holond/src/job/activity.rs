@@ -15,9 +15,10 @@ impl Jobs {
     }
 
     /// Records that a job has got namespaces here. A balanced one places programs only from its
-    /// `home`, so the other nodes that it spreads to need not poll each other.
+    /// `home`, so the other nodes that it spreads to need not poll each other. The queue
+    /// places its commands by its own reports, so a sweep causes polls only if it places more.
     pub(crate) fn note_namespaces(&self, record: &JobRecord, home: u32) {
-        if !record.balance || home == self.node.own() {
+        if record.queued.is_none() && (!record.balance || home == self.node.own()) {
             self.note_activity();
         }
     }

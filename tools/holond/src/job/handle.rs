@@ -49,6 +49,7 @@ pub(crate) struct Jobs {
     /// Held while a login looks for its job or creates it.
     pub(super) login_turns: crate::host::turns::Turns,
     pub(super) mirror: Mirror,
+    pub(super) leads: super::leads::Leads,
     pub(super) pids: super::pids::history::History,
     pub(crate) checks: Arc<Checks>,
     supervisor: OnceLock<Arc<dyn Supervisor>>,
@@ -82,6 +83,7 @@ impl Jobs {
             create_stubs: Default::default(),
             login_turns: Default::default(),
             mirror: Mirror::default(),
+            leads: Default::default(),
             pids: Default::default(),
             checks: Default::default(),
             supervisor: OnceLock::new(),

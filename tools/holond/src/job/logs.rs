@@ -14,7 +14,7 @@ use crate::cluster::record::checkpoints::LogMark;
 use crate::cluster::record::life::Event;
 use crate::cluster::record::{log_path, JobRecord, JobState, LOG_DIR};
 use crate::host::tasks;
-use crate::host::time::age;
+use crate::host::time::{age, ago};
 use held_log::NOTICE;
 use held_log::{HELD_LEN_MAX, LOG_LEN_MAX};
 use holon_api::rows::EventRow;
@@ -34,6 +34,8 @@ use std::time::{Duration, SystemTime};
 const USER_LEN_MAX: u64 = 256 << 20;
 /// The smallest limit for a log, however many jobs its user has.
 const LOG_LEN_LEAST: u64 = 256 << 10;
+/// For this long after its job's end, a log is checked like that of a running one.
+const ENDING_TIME: Duration = Duration::from_secs(3);
 /// How long readers have for the output that the end of a job has released.
 const READING_TIME: Duration = Duration::from_secs(600);
 /// The size limit for all such logs of one user.
@@ -48,13 +50,15 @@ const PUNCH: FallocateFlags =
 
 /// Trims the logs of this home's jobs that have grown too long. Called once a second. The last
 /// output of an ended job may have exceeded the limit too, but there are hundreds of those, so they
-/// are checked only `with_ended`.
-pub(crate) fn cut(jobs: &Arc<Jobs>, with_ended: bool) {
+/// are checked only just after their end, and `with_all`.
+pub(crate) fn cut(jobs: &Arc<Jobs>, with_all: bool) {
+    let lately = ago(ENDING_TIME);
     let ours: Vec<(u32, u32, bool)> = {
         let state = jobs.cluster.state();
         // The log of a job whose home is moving is being copied.
         let ours = state.jobs.all().filter(|r| r.home == jobs.node.own() && r.moving_to.is_none());
-        let ours = ours.filter(|r| with_ended || !r.state().is_over());
+        let is_recent = |r: &JobRecord| r.ended().is_some_and(|ended| *ended >= *lately);
+        let ours = ours.filter(|r| with_all || !r.state().is_over() || is_recent(r));
         ours.map(|r| (r.job, r.account.uid, !r.state().is_over())).collect()
     };
     jobs.trimmed().retain(|job, _| jobs.cluster.state().jobs.get(*job).is_some());

@@ -16,6 +16,7 @@ pub(crate) mod history;
 pub(crate) mod init_handle;
 pub(crate) mod inits;
 pub(crate) mod inventory;
+mod leads;
 pub(crate) mod lent;
 pub(crate) mod lifecycle;
 pub(crate) mod list;

@@ -4,7 +4,7 @@ use super::init_handle::InitHandle;
 use super::lifecycle::{end, fence};
 use super::requests::{ReadClocks, ReadJobClocks};
 use super::writes::Scope;
-use super::{address, aliases, inits, pids, Jobs};
+use super::{address, aliases, inits, leads, pids, Jobs};
 use crate::cluster::nodes::numbers::Numbers;
 use crate::cluster::record::files::Location;
 use crate::cluster::record::{log_path, JobRecord};
@@ -159,11 +159,6 @@ fn create(
     }
     let is_arrival = view.arrival().is_some() && restored.is_none();
     let instance = Instance { job, restarts: record.restarts() + u32::from(is_arrival) };
-    // A job that was restored has its own host name and its own clocks, like one that has moved.
-    let read_clocks = || match record.moves {
-        0 if record.hostname.is_none() => jobs.cluster.call(record.home, &ReadClocks, QUERY_TIME),
-        _ => jobs.cluster.call(record.home, &ReadJobClocks { job }, QUERY_TIME),
-    };
     let config = InitConfig {
         instance,
         home: if is_arrival { own } else { record.home },
@@ -171,7 +166,7 @@ fn create(
         hostname: record.hostname.clone().unwrap_or_else(|| home.name.clone()),
         socket: inits::socket_path(instance),
         view,
-        lead: (!is_home).then(|| clock::lead_of(read_clocks)).transpose()?.or(restored),
+        lead: (!is_home).then(|| lead_of_home(jobs, record)).transpose()?.or(restored),
         strays: pids::ask(jobs, record),
         resources: record.resources,
         shares_scope: shares_scope(record),
@@ -205,6 +200,20 @@ fn create(
     }
     observe(jobs, record, &config, &init);
     Ok(init)
+}
+
+/// How far the clocks that a job reads at its home are ahead of this node's.
+fn lead_of_home(jobs: &Jobs, record: &JobRecord) -> Result<Clocks> {
+    let (cluster, home) = (&jobs.cluster, record.home);
+    // A job that was restored has its own host name and its own clocks, like one that has moved.
+    if record.moves > 0 || record.hostname.is_some() {
+        let request = ReadJobClocks { job: record.job };
+        return clock::lead_of(|| cluster.call(home, &request, QUERY_TIME));
+    }
+    let measure = || clock::lead_of(|| cluster.call(home, &ReadClocks, QUERY_TIME));
+    let life = cluster.state().lives.get(&home).copied();
+    let valid = jobs.node.time(leads::VALID_TIME);
+    life.map_or_else(measure, |life| jobs.leads.of((home, life), valid, measure))
 }
 
 /// Begins to follow the writes of a run that has no process yet, and their errors.

@@ -23,7 +23,7 @@ const REST_TIME: Duration = Duration::from_millis(100);
 const RETRY_TIME: Duration = Duration::from_secs(10);
 
 pub(super) fn run(queue: &Arc<Queue>) {
-    let news = queue.cluster.state().jobs.watch();
+    let news = queue.cluster.state().jobs.watch_if(JobRecord::has_ended);
     loop {
         match round(queue) {
             Ok(()) => select! { recv(news) -> _ => {}, recv(queue.archiver.1) -> _ => {} },
@@ -66,7 +66,7 @@ pub(super) fn round(queue: &Queue) -> io::Result<()> {
             (None, None) => report_lost(queue, &ticket)?,
         };
         queue.spool.unlink(&[ticket.job])?;
-        queue.tickets().end(ticket.job, stage != Stage::Failed);
+        queue.tickets().end(ticket.job, stage != Stage::Failed, queue.now_ms());
         queue.planner.ring();
     }
     Ok(())

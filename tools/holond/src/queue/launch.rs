@@ -42,6 +42,9 @@ pub(super) fn run(queue: &Arc<Queue>, ticket: &Ticket, node: u32) {
         return call_off(queue, ticket, WaitReason::Cordoned.into());
     }
     note_result(queue, ticket, &started);
+    if started.is_ok() && is_away && ticket.reach == Reach::Placed {
+        queue.tickets().line(ticket.uid).experience.placed(job, queue.now_ms());
+    }
     if started.is_ok() && is_away && ticket.reach == Reach::Whole {
         enter(queue, job, Phase::Moving);
         if let Err(why) = automatic::hand_over(&queue.cluster, job, node) {
@@ -63,7 +66,7 @@ fn enter(queue: &Queue, job: u32, phase: Phase) {
 /// Lets a job wait on, because nothing of it was started.
 pub(super) fn call_off(queue: &Queue, ticket: &Ticket, wait: Wait) {
     let mut tickets = queue.tickets();
-    tickets.put_back(ticket.job);
+    tickets.put_back(ticket.job, queue.now_ms());
     let line = tickets.line(ticket.uid);
     (line.wait, line.rests_until) = (Some(wait), Some(Instant::now() + RETRY_TIME));
     queue.launched.notify_all();

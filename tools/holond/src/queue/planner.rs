@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The time between polls while a line waits for measurements, while any job waits, and otherwise.
+/// Jobs that only wait for the end of another cause the second kind of poll only after news.
 const MEASURE_TIME: Duration = Duration::from_millis(500);
 const WAIT_TIME: Duration = Duration::from_secs(1);
 const WATCH_TIME: Duration = Duration::from_secs(5);
@@ -30,15 +31,21 @@ const AVOID_TIME: Duration = Duration::from_secs(30);
 struct Planner {
     reports: Reports,
     polled: Option<Instant>,
+    /// When the last start began.
+    chosen: Option<Instant>,
     is_measuring: bool,
+    /// Whether all lines wait for a CPU, all running jobs are known, and there has been no news.
+    is_calm: bool,
     /// When each node last failed to answer.
     silent: BTreeMap<u32, Instant>,
 }
 
 pub(super) fn run(queue: &Arc<Queue>) {
-    let (news, mut planner) = (queue.cluster.state().jobs.watch(), Planner::default());
+    let news = queue.cluster.state().jobs.watch_if(|it| it.state().is_over());
+    let mut planner = Planner::default();
     loop {
         let Some(interval) = planner.interval(queue) else {
+            (planner.chosen, planner.is_calm) = (None, false);
             planner.tell_balancer(queue);
             let _ = queue.planner.1.recv();
             continue;
@@ -55,7 +62,11 @@ pub(super) fn run(queue: &Arc<Queue>) {
         planner.tell_balancer(queue);
         let next = planner.polled.zip(planner.interval(queue)).map(|(at, interval)| at + interval);
         let pause = next.map_or(WATCH_TIME, |at| at.saturating_duration_since(Instant::now()));
-        select! { recv(news) -> _ => {}, recv(queue.planner.1) -> _ => {}, default(pause) => {} }
+        planner.is_calm &= select! {
+            recv(news) -> _ => false,
+            recv(queue.planner.1) -> _ => false,
+            default(pause) => true,
+        };
     }
 }
 
@@ -65,16 +76,21 @@ impl Planner {
         let tickets = queue.tickets();
         match tickets.waiting.is_empty() {
             true => (!tickets.started.is_empty()).then_some(WATCH_TIME),
-            false => Some(if self.is_measuring { MEASURE_TIME } else { WAIT_TIME }),
+            false if self.is_measuring => Some(MEASURE_TIME),
+            false => Some(if self.is_calm { WATCH_TIME } else { WAIT_TIME }),
         }
     }
 
     fn tell_balancer(&self, queue: &Queue) {
         let (own, tickets) = (queue.node.own(), queue.tickets());
-        let at_home = tickets.started.values().filter(|it| it.node == own).count();
+        let mut state = queue.cluster.state();
+        let runs = |job: u32| state.jobs.get(job).is_none_or(|it| !it.state().is_over());
+        let at_home = tickets.started.iter().filter(|it| it.1.node == own && runs(*it.0)).count();
         let fits = self.reports.get(&own).is_some_and(|it| at_home <= it.cpus as usize);
         let is_waiting = tickets.lines.values().any(|it| it.waiting() > 0 && !it.is_resting());
-        queue.cluster.state().queue_fills_cpus = is_waiting && fits;
+        // Jobs that start as fast as they are submitted never wait, but more of them are coming.
+        let is_starting = self.chosen.is_some_and(|at| at.elapsed() < WATCH_TIME);
+        state.queue_fills_cpus = (is_waiting || is_starting) && fits;
     }
 
     fn poll(&mut self, queue: &Queue) {
@@ -139,6 +155,7 @@ impl Planner {
     /// Counts the next job as started, and returns it with its node.
     fn choose(&mut self, queue: &Queue) -> Option<(Ticket, u32)> {
         let mut tickets = queue.tickets();
+        self.is_calm = false;
         if tickets.waiting.is_empty() {
             return None;
         }
@@ -150,10 +167,15 @@ impl Planner {
             Next::Start { user, node } => {
                 let ticket = tickets.first(tickets.lines.get(&user)?)?.clone();
                 tickets.begin(ticket.job, node, Phase::Launching, queue.now_ms());
+                self.chosen = Some(Instant::now());
                 Some((ticket, node))
             }
             Next::Wait(reasons) => {
                 self.is_measuring = reasons.iter().any(|it| it.1 == Reason::Measuring);
+                let waiting = tickets.lines.values().filter(|it| it.waiting() > 0).count();
+                self.is_calm = reasons.iter().filter(|it| it.1 == Reason::Cpu).count() == waiting
+                    && tickets.are_all_settled()
+                    && self.polled.is_some_and(|at| at.elapsed() < MEASURE_TIME);
                 for (user, reason) in reasons {
                     tickets.line(user).wait = Some(public(reason).into());
                 }

@@ -65,6 +65,7 @@ struct JobClaim {
     node: u32,
     need: [u64; 2],
     is_settled: bool,
+    idle: u64,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -118,7 +119,11 @@ fn jobs_of(queue: &Queue, tickets: &Tickets) -> (Vec<JobClaim>, Vec<UserLine>) {
         let (Ticket { job, uid, .. }, line) = (&it.ticket, tickets.lines.get(&it.ticket.uid)?);
         let (Need { usual, most }, _) = line.expect(&it.ticket);
         let is_settled = line.experience.is_settled(*job);
-        Some(JobClaim { job: *job, user: *uid, node: it.node, need: [usual, most], is_settled })
+        // A job that is at home after all takes its CPU from the work for the others.
+        let is_away = it.node != queue.node.own();
+        let idle = if is_away { line.experience.idle(*job, queue.now_ms()) } else { 0 };
+        let (job, user, node) = (*job, *uid, it.node);
+        Some(JobClaim { job, user, node, need: [usual, most], is_settled, idle })
     });
     let is_cordoned = is_cordoned(queue);
     let launching =
@@ -185,8 +190,8 @@ pub(super) fn view(queue: &Queue, tickets: &Tickets, reports: &Reports) -> View 
         let (claims, lines) =
             if is_own { (&own.0, &own.1) } else { (&report.claims, &report.lines) };
         view.claims.extend(claims.iter().filter(|it| !is_over(it.job)).map(|it| {
-            let &JobClaim { job, user, node, need: [usual, most], is_settled } = it;
-            Claim { job, user, node, need: Need { usual, most }, is_settled }
+            let &JobClaim { job, user, node, need: [usual, most], is_settled, idle } = it;
+            Claim { job, user, node, need: Need { usual, most }, is_settled, idle }
         }));
         view.lines.extend(lines.iter().map(|it| {
             let &UserLine { user, count, since_ms, need: [usual, most], unsettled_max, nodes } = it;

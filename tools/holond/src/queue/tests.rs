@@ -91,7 +91,7 @@ fn a_job_whose_start_is_called_off_keeps_its_place() -> Result<(), ApiError> {
     let jobs = [add(&queue)?, add(&queue)?, add(&queue)?];
     let mut tickets = queue.tickets();
     jobs[..2].iter().for_each(|job| tickets.begin(*job, 0, Phase::Launching, 0));
-    jobs[..2].iter().for_each(|job| tickets.put_back(*job));
+    jobs[..2].iter().for_each(|job| tickets.put_back(*job, 0));
     let line = &tickets.lines[&0];
     assert_eq!((tickets.first(line).map(|it| it.job), line.running), (Some(jobs[0]), 0));
     Ok(())

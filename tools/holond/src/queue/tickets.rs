@@ -207,20 +207,28 @@ impl Tickets {
     }
 
     /// Forgets a started job.
-    pub(super) fn end(&mut self, job: u32, has_succeeded: bool) -> Option<Ticket> {
+    pub(super) fn end(&mut self, job: u32, has_succeeded: bool, now_ms: u64) -> Option<Ticket> {
         let Started { ticket, .. } = self.started.remove(&job)?;
         let line = self.line(ticket.uid);
         line.running -= 1;
-        line.experience.ended(job, has_succeeded);
+        line.experience.ended(job, has_succeeded, now_ms);
         self.tidy();
         Some(ticket)
     }
 
     /// Returns a job whose start was called off to its place.
-    pub(super) fn put_back(&mut self, job: u32) {
-        if let Some(ticket) = self.end(job, false) {
+    pub(super) fn put_back(&mut self, job: u32, now_ms: u64) {
+        if let Some(ticket) = self.end(job, false, now_ms) {
             self.insert(ticket);
         }
+    }
+
+    /// Whether each started job has been found on its node, and has stopped growing.
+    pub(super) fn are_all_settled(&self) -> bool {
+        self.started.iter().all(|(job, it)| {
+            let line = self.lines.get(&it.ticket.uid);
+            it.phase == Phase::Found && line.is_some_and(|line| line.experience.is_settled(*job))
+        })
     }
 
     /// Drops the lines that have been empty for a while.

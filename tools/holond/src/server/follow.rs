@@ -54,7 +54,8 @@ pub(super) fn wait(
     warn: bool,
     what: &str,
 ) -> Result<Reply, ApiError> {
-    let (news, mut told) = (cluster.state().jobs.watch(), None);
+    let number = job.job;
+    let (news, mut told) = (cluster.state().jobs.watch_if(move |it| it.job == number), None);
     while !is_closed(connection) {
         let record = current(cluster, job, what)?;
         if let Some(line) = checkpoint_news(&record, &mut told).filter(|_| warn) {

@@ -161,7 +161,7 @@ pub(super) fn record(
     what: &str,
     on_wait: impl Fn(&str) -> Result<(), ApiError>,
 ) -> Result<JobRecord, ApiError> {
-    let news = api.cluster.state().jobs.watch();
+    let news = api.cluster.state().jobs.watch_if(move |it| it.job == job);
     let (mut told, mut asked) = (None, None::<Instant>);
     while !is_closed(connection) {
         if api.cluster.job(job).is_some() {

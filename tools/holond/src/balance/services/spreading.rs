@@ -71,7 +71,7 @@ pub(super) fn register(services: &Arc<Services>) {
 
 pub(super) fn run(services: &Services) {
     let cluster = &services.jobs.cluster;
-    let news = cluster.state().jobs.watch();
+    let news = cluster.state().jobs.watch_if(|it| it.may_spread);
     let mut spreader = Spreader { services, refusals: BTreeMap::new(), overloads: 0 };
     loop {
         let is_ours = |it: &&JobRecord| {

@@ -169,6 +169,11 @@ pub(crate) fn claim(cluster: &Cluster, after: Position, record: &JobRecord) -> b
     false
 }
 
+/// Whether [`record_changes`] can have to enter a record.
+pub(crate) fn may_need_entry(record: &JobRecord) -> bool {
+    has_ended(record) || record.runs_again()
+}
+
 /// Enters the jobs that this home has started or received, or has kept after a failed move. The
 /// leader also enters the end of each job. Returns false if that has to be repeated.
 pub(crate) fn record_changes(cluster: &Cluster, is_leader: bool) -> bool {

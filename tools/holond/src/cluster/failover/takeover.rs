@@ -55,7 +55,8 @@ pub(crate) fn tick(cluster: &Arc<Cluster>) {
 
 /// The loop of a thread that starts takeovers as soon as they are due, ahead of [`tick`].
 pub(crate) fn watch(cluster: &Arc<Cluster>) {
-    let (peers, jobs) = (agreement::watch(cluster), cluster.state().jobs.watch());
+    let may_be_due = |it: &JobRecord| it.is_service() || it.state() == JobState::Fenced;
+    let (peers, jobs) = (agreement::watch(cluster), cluster.state().jobs.watch_if(may_be_due));
     let fence = cluster.node.time(FENCE_TIME) + WATCH_TIME;
     loop {
         let is_near = cluster.state().down_since.values().any(|since| since.elapsed() < fence);

@@ -247,7 +247,7 @@ pub(crate) fn start(cluster: &Arc<Cluster>) -> std::io::Result<()> {
 }
 
 fn repeat(cluster: &Arc<Cluster>, work: fn(&Arc<Cluster>)) {
-    let changes = cluster.state().jobs.watch();
+    let changes = cluster.state().jobs.watch_if(JobRecord::is_service);
     loop {
         while !has_services(cluster) {
             cluster.state().vitals.watches.clear();

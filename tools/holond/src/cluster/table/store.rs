@@ -66,7 +66,13 @@ impl Written {
 pub(crate) fn is_current(cluster: &Cluster) -> bool {
     let Some(written) = cluster.written.try_lock() else { return false };
     let jobs = &cluster.state().jobs;
-    written.generation == Some(jobs.generation()) && written.last_number == Some(jobs.last_number())
+    written.generation == Some(jobs.generation()) && written.last_number == number_to_store(jobs)
+}
+
+/// The last job number, unless that job waits in the queue. Its file there gives the next daemon
+/// the number, and storing it again would add three syncs to each submission.
+fn number_to_store(jobs: &JobTable) -> Option<u32> {
+    Some(jobs.last_number()).filter(|it| !jobs.is_reserved(*it))
 }
 
 /// Writes the table if it has changed since it was written last. A failure is only logged.
@@ -78,7 +84,7 @@ pub(crate) fn write(cluster: &Cluster) {
 pub(crate) fn commit(cluster: &Cluster) -> std::io::Result<()> {
     let (wanted, wanted_number) = {
         let jobs = &cluster.state().jobs;
-        (Some(jobs.generation()), Some(jobs.last_number()))
+        (Some(jobs.generation()), number_to_store(jobs))
     };
     // Held during the write, so that an older table never replaces a newer one.
     let mut written = cluster.written.lock();
@@ -88,12 +94,12 @@ pub(crate) fn commit(cluster: &Cluster) -> std::io::Result<()> {
     }
     let (changed, generation, last_number) = {
         let jobs = &cluster.state().jobs;
-        (written.follow(jobs), Some(jobs.generation()), jobs.last_number())
+        (written.follow(jobs), Some(jobs.generation()), number_to_store(jobs))
     };
     let dir = &cluster.node.state_dir;
     let kept = put_table(dir, &mut written, &changed, last_number);
     if kept.is_ok() {
-        (written.generation, written.last_number) = (generation, Some(last_number));
+        (written.generation, written.last_number) = (generation, last_number);
     }
     let problem = kept.as_ref().err();
     let problem =
@@ -112,11 +118,12 @@ fn put_table(
     dir: &Path,
     written: &mut Written,
     changed: &[u32],
-    last_number: u32,
+    last_number: Option<u32>,
 ) -> std::io::Result<()> {
     let (room, records) = (written.room.take(), &written.records);
     let later = |last, job: &u32| if is_ahead(*job, last) { *job } else { last };
-    if written.number_file.map(|stored| records.keys().fold(stored, later)) != Some(last_number) {
+    let derived = written.number_file.map(|stored| records.keys().fold(stored, later));
+    if let Some(last_number) = last_number.filter(|it| derived != Some(*it)) {
         exchange(dir, NUMBER_MAX, last_number.to_string().as_bytes())?;
         written.number_file = Some(last_number);
     }
@@ -448,7 +455,7 @@ mod tests {
             if let Some(job) = job {
                 written.records = [(job, record(job, 0))].into();
             }
-            put_table(dir.path(), &mut written, job.as_slice(), last).expect("written");
+            put_table(dir.path(), &mut written, job.as_slice(), Some(last)).expect("written");
             fs::read_to_string(dir.path().join(NUMBER_MAX)).expect("read")
         };
         assert_eq!(stored(Some(1), 1), "1");
@@ -502,5 +509,17 @@ mod tests {
         let anew = whole_since(dir.path(), false);
         assert!(anew.as_str() > "2026-01-01T00:00:00.000Z");
         assert_eq!(whole_since(dir.path(), true), anew);
+    }
+
+    #[test]
+    fn the_number_of_a_waiting_job_is_stored_only_when_it_leaves_the_queue() {
+        let dir = tempfile::tempdir().expect("created");
+        let cluster = node(dir.path(), 1);
+        assert!(cluster.state().jobs.reserve(7));
+        assert_eq!(cost(&cluster), [0, 0]);
+        cluster.state().jobs.release(7);
+        assert!(!is_current(&cluster));
+        commit(&cluster).expect("written");
+        assert_eq!(fs::read_to_string(dir.path().join(NUMBER_MAX)).expect("read").trim(), "7");
     }
 }

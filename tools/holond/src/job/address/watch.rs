@@ -32,7 +32,7 @@ pub(crate) fn watch(jobs: &Arc<Jobs>) -> std::io::Result<()> {
 }
 
 fn run(jobs: &Arc<Jobs>) {
-    let news = jobs.cluster.state().jobs.watch();
+    let news = jobs.cluster.state().jobs.watch_if(JobRecord::is_service);
     let mut stays = BTreeMap::<Instance, Stay>::new();
     loop {
         let is_ours = |it: &&JobRecord| {
