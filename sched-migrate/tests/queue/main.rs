@@ -31,17 +31,23 @@ fn a_sweep_keeps_each_cpu_busy_with_one_job() {
 #[test]
 fn no_cpu_waits_for_a_short_job_to_arrive() {
     let world = small(0, vec![Task { placing_ms: 2000, ..task(4, 10) }; 180]).finished();
-    assert!(world.now_ms <= 130_000, "{} ms instead of 120 s", world.now_ms);
+    assert!(
+        world.now_ms <= 135_000,
+        "{} ms; 120 s is ideal, and idle CPUs give 154 s",
+        world.now_ms
+    );
     assert_eq!(world.running_max, 8, "each other node has one more job, and the home none");
 }
 
 #[test]
-fn long_jobs_get_a_cpu_each_even_after_short_ones() {
-    let tasks = (0..60).map(|index| task(if index < 30 { 4 } else { 300 }, 10));
-    let mut world = small(0, tasks.map(|it| Task { placing_ms: 2000, ..it }).collect());
-    world.run_until(600_000);
+fn long_jobs_after_short_ones_crowd_a_node_only_a_little_and_only_once() {
+    let tasks = (0..600).map(|index| task(if index < 300 { 2 } else { 300 }, 10));
+    let tasks = tasks.map(|it| Task { placing_ms: 2000, ..it }).collect();
+    let mut world = World::new(2, 32, 64 << 30, 0, tasks);
+    world.run_until(500_000);
+    assert_eq!(world.running_max, 64 + 4);
     world.running_max = 0;
-    assert_eq!(world.finished().running_max, 6);
+    assert_eq!(world.finished().running_max, 64);
 }
 
 #[test]

@@ -167,6 +167,8 @@ struct Place {
     /// The CPU time of queued jobs, and of everything else.
     queued_cpu: u64,
     other_cpu: u64,
+    /// The part of the former that goes unused while jobs arrive.
+    idle_cpu: u64,
     /// The memory that queued jobs have, and what they have yet to take.
     queued_memory: u64,
     promised: Need,
@@ -180,8 +182,10 @@ struct Place {
 impl Place {
     /// Negative if it has more queued jobs than CPUs.
     fn free_cpus(&self) -> i64 {
-        let [queued, other] =
-            [self.queued_cpu, self.other_cpu].map(|it| i64::try_from(whole(it)).unwrap_or(0));
+        // Long jobs that follow short ones look short, and would crowd the node for hours.
+        let idle = self.idle_cpu.min(CPU.max(u64::from(self.node.cpus) * CPU / 8));
+        let [queued, other] = [self.queued_cpu.saturating_sub(idle), self.other_cpu]
+            .map(|it| i64::try_from(whole(it)).unwrap_or(0));
         let left = i64::from(self.node.cpus) - queued;
         (left - other).max(left.min(0))
     }
@@ -253,7 +257,7 @@ impl Cluster {
             let [usual, most] = [it.need.usual, it.need.most].map(|it| it.saturating_sub(memory));
             if let Some(place) = places.get_mut(&it.node) {
                 place.claim(it.user, CPU.saturating_sub(cpu), Need { usual, most }, it.is_settled);
-                place.queued_cpu = place.queued_cpu.saturating_sub(it.idle);
+                place.idle_cpu = place.idle_cpu.saturating_add(it.idle);
             }
         }
         let mut cpu = BTreeMap::<u32, u64>::new();

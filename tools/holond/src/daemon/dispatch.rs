@@ -98,7 +98,7 @@ fn on_process(daemon: &Arc<Daemon>, event: &uapi::EvProcess, object: Option<Stri
     let process = end::process(event.job, event.pid);
     let other = Some(daemon.node.config.name(event.slot));
     if matches!(event.what, uapi::PEV_PLACED | uapi::PEV_PLACED_AGAIN) {
-        daemon.jobs.note_activity();
+        daemon.jobs.note_placement(process);
         lost_work::note_departure(&daemon.jobs, event.job);
     }
     let (kind, from, to) = match event.what {

@@ -122,11 +122,16 @@ mod tests {
     }
 
     #[test]
-    fn a_queued_job_causes_no_polls() {
+    fn a_queued_job_causes_polls_only_if_it_places_more_than_its_command() {
         let (jobs, mut pace) = settled();
         let queued = JobRecord { balance: true, queued: Some(Box::default()), ..record(3, 0) };
+        let process = |pid| holon_api::ProcessId { job: 3, pid };
+        jobs.cluster.state().jobs.merge(queued.clone());
         jobs.note_namespaces(&queued, 0);
+        jobs.note_placement(process(queued.main_pid()));
         assert_eq!(minute(&jobs, &mut pace).0, 0);
+        jobs.note_placement(process(queued.main_pid() + 1));
+        assert_eq!(minute(&jobs, &mut pace).0, 10);
     }
 
     #[test]

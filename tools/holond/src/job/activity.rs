@@ -2,7 +2,8 @@
 //! and tells the balancer of new commands.
 
 use super::Jobs;
-use crate::cluster::record::JobRecord;
+use crate::cluster::record::{JobRecord, JobState};
+use holon_api::ProcessId;
 use std::sync::atomic::Ordering;
 
 /// How long loads are polled on every tick after a job has started or a program was placed.
@@ -19,6 +20,17 @@ impl Jobs {
     /// places its commands by its own reports, so a sweep causes polls only if it places more.
     pub(crate) fn note_namespaces(&self, record: &JobRecord, home: u32) {
         if record.queued.is_none() && (!record.balance || home == self.node.own()) {
+            self.note_activity();
+        }
+    }
+
+    /// Records that a program was placed from this node, unless the queue has chosen its node.
+    pub(crate) fn note_placement(&self, process: ProcessId) {
+        let is_from_queue = |it: &JobRecord| {
+            it.queued.is_some()
+                && (it.state() == JobState::Starting || it.main_pid() == process.pid)
+        };
+        if !self.cluster.state().jobs.get(process.job).is_some_and(is_from_queue) {
             self.note_activity();
         }
     }

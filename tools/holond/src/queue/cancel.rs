@@ -2,6 +2,7 @@
 
 use super::tickets::{Phase, Ticket, Tickets};
 use super::{archive, Queue};
+use crate::cluster::table;
 use crate::job::lifecycle::status::STOP_SIGNALS;
 use crate::rpc::{request, ACTION_TIME};
 use holon_api::{ApiError, Code};
@@ -89,7 +90,8 @@ fn store(queue: &Queue, tickets: &[Ticket], signal: i32) -> Result<(), ApiError>
         let why = format!("cannot remove them from {}: {error}", queue.spool.dir.display());
         ApiError::new(Code::Partial, "the cancelled jobs may start after a reboot", why)
     })?;
-    let mut state = queue.cluster.state();
-    jobs.into_iter().for_each(|job| state.jobs.release(job));
+    jobs.into_iter().for_each(|job| queue.cluster.state().jobs.release(job));
+    // Only a file that is gone now may have had the last job number.
+    table::store::write(&queue.cluster);
     Ok(())
 }

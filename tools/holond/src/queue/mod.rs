@@ -83,10 +83,19 @@ impl Queue {
     /// Reserves the numbers of the waiting jobs, and resumes the paused ones, whose inits could not
     /// be adopted otherwise.
     pub(crate) fn take_over(&self) {
-        for job in self.spool.waiting_numbers() {
-            self.cluster.state().jobs.reserve(job);
-        }
+        self.reserve_numbers();
         cgroup::instances().into_iter().for_each(freezer::thaw_any);
+    }
+
+    /// The stored table may lack the number of a job whose start was interrupted.
+    fn reserve_numbers(&self) {
+        for (job, is_started) in self.spool.list() {
+            let jobs = &mut self.cluster.state().jobs;
+            jobs.note_number(job);
+            if !is_started {
+                jobs.reserve(job);
+            }
+        }
     }
 
     /// Starts the threads. The jobs of an earlier daemon must have been adopted.

@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The time between polls while a line waits for measurements, while any job waits, and otherwise.
-/// Jobs that only wait for the end of another cause the second kind of poll only after news.
 const MEASURE_TIME: Duration = Duration::from_millis(500);
 const WAIT_TIME: Duration = Duration::from_secs(1);
 const WATCH_TIME: Duration = Duration::from_secs(5);
@@ -34,8 +33,6 @@ struct Planner {
     /// When the last start began.
     chosen: Option<Instant>,
     is_measuring: bool,
-    /// Whether all lines wait for a CPU, all running jobs are known, and there has been no news.
-    is_calm: bool,
     /// When each node last failed to answer.
     silent: BTreeMap<u32, Instant>,
 }
@@ -45,7 +42,7 @@ pub(super) fn run(queue: &Arc<Queue>) {
     let mut planner = Planner::default();
     loop {
         let Some(interval) = planner.interval(queue) else {
-            (planner.chosen, planner.is_calm) = (None, false);
+            planner.chosen = None;
             planner.tell_balancer(queue);
             let _ = queue.planner.1.recv();
             continue;
@@ -62,11 +59,7 @@ pub(super) fn run(queue: &Arc<Queue>) {
         planner.tell_balancer(queue);
         let next = planner.polled.zip(planner.interval(queue)).map(|(at, interval)| at + interval);
         let pause = next.map_or(WATCH_TIME, |at| at.saturating_duration_since(Instant::now()));
-        planner.is_calm &= select! {
-            recv(news) -> _ => false,
-            recv(queue.planner.1) -> _ => false,
-            default(pause) => true,
-        };
+        select! { recv(news) -> _ => {}, recv(queue.planner.1) -> _ => {}, default(pause) => {} }
     }
 }
 
@@ -76,8 +69,7 @@ impl Planner {
         let tickets = queue.tickets();
         match tickets.waiting.is_empty() {
             true => (!tickets.started.is_empty()).then_some(WATCH_TIME),
-            false if self.is_measuring => Some(MEASURE_TIME),
-            false => Some(if self.is_calm { WATCH_TIME } else { WAIT_TIME }),
+            false => Some(if self.is_measuring { MEASURE_TIME } else { WAIT_TIME }),
         }
     }
 
@@ -155,7 +147,6 @@ impl Planner {
     /// Counts the next job as started, and returns it with its node.
     fn choose(&mut self, queue: &Queue) -> Option<(Ticket, u32)> {
         let mut tickets = queue.tickets();
-        self.is_calm = false;
         if tickets.waiting.is_empty() {
             return None;
         }
@@ -172,10 +163,6 @@ impl Planner {
             }
             Next::Wait(reasons) => {
                 self.is_measuring = reasons.iter().any(|it| it.1 == Reason::Measuring);
-                let waiting = tickets.lines.values().filter(|it| it.waiting() > 0).count();
-                self.is_calm = reasons.iter().filter(|it| it.1 == Reason::Cpu).count() == waiting
-                    && tickets.are_all_settled()
-                    && self.polled.is_some_and(|at| at.elapsed() < MEASURE_TIME);
                 for (user, reason) in reasons {
                     tickets.line(user).wait = Some(public(reason).into());
                 }

@@ -107,17 +107,13 @@ impl Spool {
     }
 
     /// The number of each job, and whether it has started.
-    fn list(&self) -> impl Iterator<Item = (u32, bool)> {
+    pub(super) fn list(&self) -> impl Iterator<Item = (u32, bool)> {
         let parse = |entry: fs::DirEntry| {
             let name = entry.file_name();
             let (job, kind) = name.to_str()?.split_once('.')?;
             [WAITING, STARTED].contains(&kind).then_some((job.parse().ok()?, kind == STARTED))
         };
         fs::read_dir(&self.dir).into_iter().flatten().flatten().filter_map(parse)
-    }
-
-    pub(super) fn waiting_numbers(&self) -> impl Iterator<Item = u32> {
-        self.list().filter(|it| !it.1).map(|it| it.0)
     }
 
     /// Reads all jobs, and removes the drafts of those that were never accepted.

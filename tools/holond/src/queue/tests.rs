@@ -18,9 +18,7 @@ use std::sync::Arc;
 fn start_in(dir: &Path) -> Arc<Queue> {
     let queue = daemon_storing_in(dir, 1, 0).queue.clone();
     crate::cluster::table::store::load(&queue.cluster);
-    for job in queue.spool.waiting_numbers() {
-        queue.cluster.state().jobs.reserve(job);
-    }
+    queue.reserve_numbers();
     queue
 }
 
@@ -66,6 +64,17 @@ fn a_job_that_may_have_started_is_lost_and_the_others_wait_on() -> Result<(), Ap
     }
     assert!(!jobs.contains(&add(&start_in(dir.path()))?), "their numbers are still taken");
     Ok(())
+}
+
+#[test]
+fn the_file_of_a_job_gives_the_next_daemon_its_number() {
+    let dir = tempfile::tempdir().expect("created");
+    let last = || start_in(dir.path()).cluster.state().jobs.last_number();
+    let queue = start_in(dir.path());
+    queue.spool.add(7, b"{}").expect("stored");
+    assert_eq!(last(), 7);
+    queue.spool.mark_started(7).expect("renamed");
+    assert_eq!(last(), 7);
 }
 
 #[test]

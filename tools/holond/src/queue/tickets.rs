@@ -223,14 +223,6 @@ impl Tickets {
         }
     }
 
-    /// Whether each started job has been found on its node, and has stopped growing.
-    pub(super) fn are_all_settled(&self) -> bool {
-        self.started.iter().all(|(job, it)| {
-            let line = self.lines.get(&it.ticket.uid);
-            it.phase == Phase::Found && line.is_some_and(|line| line.experience.is_settled(*job))
-        })
-    }
-
     /// Drops the lines that have been empty for a while.
     fn tidy(&mut self) {
         self.lines.retain(|_, it| {
