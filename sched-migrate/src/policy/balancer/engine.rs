@@ -19,7 +19,7 @@ use super::siblings::{Group, Siblings};
 use super::units::{self, Unit};
 use super::window::Window;
 use super::{Action, Capacity, Decision, History, NodeId, NodeSample, Outcome, ProcessId};
-use super::{Claim, ProcessSample, Reply, Request, Status, Stay, Verdict};
+use super::{Cause, Claim, ProcessSample, Reply, Request, Status, Stay, Verdict};
 use crate::policy::speed::EQUAL;
 
 /// How often young units are rated again while many others leave.
@@ -30,6 +30,11 @@ const LINGER: Duration = Duration::from_ms(2000);
 const MEMORY_SETTLING: Duration = Duration::from_ms(5000);
 /// How many times longer than at [`Config::bandwidth`] a unit's memory may take to follow it.
 const TRANSFER_PATIENCE: u64 = 20;
+
+/// How long a process must make few calls before a measured wait for its home is dropped, in units
+/// of [`Config::warm_up`]. A guest has lost at least one such unit when it is sent back, so a wrong
+/// guess costs about a tenth of the time.
+const CALM_WARM_UPS: u64 = 7;
 
 /// The settings of a [`Balancer`].
 #[derive(Debug, Clone, Copy)]
@@ -270,6 +275,12 @@ impl Balancer {
 
     fn regroup(&mut self, now: Instant) {
         self.units = units::build(now, self.config.node, &self.processes, &self.load);
+        let period = self.config.warm_up().times(CALM_WARM_UPS);
+        for unit in &mut self.units {
+            if let Some(process) = self.processes.get_mut(&unit.id) {
+                unit.io_peak = process.io_peak.note(now, period, unit.io_rate());
+            }
+        }
         for departure in &mut self.departures {
             let unit = self.units.iter().find(|unit| unit.id == departure.order.unit);
             departure.members = unit.map_or(0..0, |unit| unit.members.clone());
@@ -357,6 +368,9 @@ impl Balancer {
             Request::Reserve(claim) => {
                 // After a lost reply, the unit must not compete with its own reservation.
                 self.arrivals.release(from, Some(claim.unit));
+                if claim.cause == Cause::Files {
+                    self.siblings.note_file_bound(now, claim.unit, claim.history);
+                }
                 let node = Some(self.config.node);
                 let claim = &Claim { speed: self.peers.speed_of(from, claim.speed), ..*claim };
                 rate(claim, node, &self.offered()).objection.is_none()

@@ -272,7 +272,9 @@ impl Balancer {
         let has_waited = unit.file_excess > cost.times(2).max(warm_up);
         let is_new = now.since(unit.first_seen) < warm_up.times(3);
         let warms_up = unit.is_guest && is_new && !has_waited;
-        let file_wait = if warms_up { 0 } else { unit.file_wait(self.config.round_trip, is_new) };
+        let shared = self.siblings.measurement(now, unit.group);
+        let file_wait =
+            if warms_up { 0 } else { unit.file_wait(self.config.round_trip, is_new, shared) };
         let is_file_bound = has_waited && file_wait >= FILE_BOUND;
         let (home_wait, risk) = if unit.is_guest { (file_wait, RISK) } else { (0, 0) };
         let unsampled_ms = scale(self.unsampled.as_ms(), unit.demand.min(ONE), ONE);

@@ -8,7 +8,7 @@ use super::{History, NodeId, ProcessSample, Stay};
 /// The window of the moving averages.
 const WINDOW: Duration = Duration::from_ms(500);
 /// How long a wait for the home that was measured on another node is trusted.
-const FILE_WAIT_LIFETIME: Duration = Duration::from_ms(15 * 60 * 1000);
+pub(super) const FILE_WAIT_LIFETIME: Duration = Duration::from_ms(15 * 60 * 1000);
 /// How many refusals for the CPU are put down to registers that were in use only briefly.
 const MISFITS_FORGIVEN: u8 = 2;
 
@@ -32,6 +32,25 @@ pub(super) struct Setback {
     count: u32,
 }
 
+/// The highest of the values in the current period and in the one before.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Peak {
+    since: Instant,
+    current: u64,
+    previous: u64,
+}
+
+impl Peak {
+    /// Adds a value, and returns the peak.
+    pub(super) fn note(&mut self, now: Instant, period: Duration, value: u64) -> u64 {
+        if now.since(self.since) >= period {
+            *self = Self { since: now, current: 0, previous: self.current };
+        }
+        self.current = self.current.max(value);
+        self.current.max(self.previous)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) sample: ProcessSample,
@@ -40,6 +59,8 @@ pub(super) struct Process {
     pub(super) setback: Option<Setback>,
     /// By how much its waits for its home have exceeded its CPU time lately.
     pub(super) file_excess: Duration,
+    /// The calls of its unit per second of CPU time.
+    pub(super) io_peak: Peak,
     /// The weight of its unit when it arrived.
     pub(super) arrival_weight: Option<u64>,
     /// When a sample first showed it on this node.
@@ -59,6 +80,7 @@ impl Process {
             rates: None,
             setback: None,
             file_excess: Duration::ZERO,
+            io_peak: Peak { since: now, current: 0, previous: 0 },
             arrival_weight: None,
             first_seen: now,
             unsuitable: 0,

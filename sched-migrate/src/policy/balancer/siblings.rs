@@ -1,4 +1,5 @@
-//! Keeps a process at home if system calls have undone the moves of its siblings, or would.
+//! Keeps a process at home if system calls or waits for files have undone the moves of its siblings,
+//! or would.
 //!
 //! The workers of one program make the same calls, and may be replaced long before one of them has
 //! a history of its own.
@@ -7,7 +8,8 @@ use alloc::collections::{BTreeMap, VecDeque};
 
 use netproto::time::{Duration, Instant};
 
-use super::{ProcessId, ProcessSample};
+use super::process::FILE_WAIT_LIFETIME;
+use super::{History, ProcessId, ProcessSample};
 
 /// How many of a group's latest moves count.
 const MOVES_MAX: usize = 8;
@@ -42,6 +44,8 @@ struct Left {
     cost: Duration,
     is_moving: bool,
     is_undone: bool,
+    /// What it has measured on the other node, if it was sent back for its files.
+    measured: Option<(Instant, History)>,
 }
 
 #[derive(Debug, Default)]
@@ -90,7 +94,8 @@ impl Siblings {
         if moves.len() >= MOVES_MAX {
             moves.pop_front();
         }
-        moves.push_back(Left { unit, at: now, cost, is_moving: true, is_undone: false });
+        let (is_moving, is_undone) = (true, false);
+        moves.push_back(Left { unit, at: now, cost, is_moving, is_undone, measured: None });
     }
 
     /// That move has taken this long, or has failed.
@@ -102,6 +107,24 @@ impl Siblings {
                 (left.at, left.cost, left.is_moving) = (now, left.cost.max(duration), false);
             }
         }
+    }
+
+    /// A unit is being sent back because it waits for its home, as its history shows.
+    pub(super) fn note_file_bound(&mut self, now: Instant, unit: ProcessId, history: History) {
+        let moves = self.0.values_mut().flat_map(|it| &mut it.moves);
+        if let Some(left) = moves.filter(|it| it.unit == unit).last() {
+            left.measured = Some((now, history));
+        }
+    }
+
+    /// The measurement that stands for a group, if at least half of its moves have ended so. It is
+    /// the one with the fewest calls, which have been enough to send a member back.
+    pub(super) fn measurement(&self, now: Instant, group: Group) -> Option<History> {
+        let moves = &self.0.get(&group)?.moves;
+        let all = moves.iter().filter_map(|it| it.measured);
+        let recent = all.filter(|(at, _)| now.since(*at) < FILE_WAIT_LIFETIME).map(|it| it.1);
+        let is_usual = 2 * recent.clone().count() >= moves.len();
+        recent.min_by_key(|it| it.io_rate).filter(|_| is_usual)
     }
 
     /// A system call has forced a unit home. Its group stays if half of its moves were undone, so

@@ -47,6 +47,8 @@ pub(super) struct Unit {
     pub(super) holder: Option<(NodeId, u64)>,
     pub(super) history: History,
     pub(super) file_excess: Duration,
+    /// Its highest recent [`Self::io_rate`].
+    pub(super) io_peak: u64,
     pub(super) first_seen: Instant,
     pub(super) arrival_weight: Option<u64>,
     parent: Option<usize>,
@@ -132,6 +134,7 @@ impl Unit {
             holder: sample.holder,
             history: process.history(now),
             file_excess: process.file_excess,
+            io_peak: 0,
             first_seen: process.first_seen,
             arrival_weight: process.arrival_weight,
             parent: None,
@@ -223,18 +226,25 @@ impl Unit {
         self.io_calls / self.run.max(1)
     }
 
-    /// Its wait for its home per second of CPU time, when it runs on another node.
-    pub(super) fn file_wait(&self, round_trip: Duration, is_new: bool) -> u64 {
+    /// Its wait for its home per second of CPU time, when it runs on another node. `shared` is
+    /// what a sibling has measured there.
+    pub(super) fn file_wait(
+        &self,
+        round_trip: Duration,
+        is_new: bool,
+        shared: Option<History>,
+    ) -> u64 {
         if self.is_guest {
             // The few requests of a sleeping guest say nothing about the time when it computes.
             let is_active = self.weight >= ACTIVE;
             return if is_active { self.per_cpu_second(self.home_wait) } else { 0 };
         }
         // The home sees only some operations. A measurement from another node is better, for as
-        // long as the process keeps making calls at a similar rate. One that is new here makes few
-        // until it has its memory.
+        // long as the process keeps making calls at a similar rate, if only in bursts. One that is
+        // new here has yet to show its rate.
         let expected = scale(self.io_rate(), round_trip.as_us(), 1000).min(WAIT_MAX);
-        let is_unchanged = is_new || self.io_rate() >= self.history.io_rate / 2;
-        expected.max(if is_unchanged { self.history.file_wait } else { 0 })
+        let applies = |it: &History| is_new || self.io_peak >= it.io_rate / 2;
+        let measured = shared.into_iter().chain([self.history]).filter(applies);
+        measured.map(|it| it.file_wait).fold(expected, u64::max)
     }
 }

@@ -131,7 +131,7 @@ impl Node {
             task.done += run * self.machine.speed;
             task.run_here += run;
             task.counters.run += run;
-            task.counters.io_calls += run * task.program.io_calls;
+            task.counters.io_calls += run * task.program.io_calls * task.activity();
             task.counters.swap_wait += run * swap_wait;
             task.counters.home_wait += run * (wait(task) - swap_wait);
             task.hidden_delay += run * (stretch - 1.0);

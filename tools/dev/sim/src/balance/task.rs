@@ -18,6 +18,8 @@ pub struct Program {
     pub io_calls: f64,
     /// Its requests to its home per second of CPU time as a guest. Each takes five round trips.
     pub home_requests: f64,
+    /// Its calls and requests come only in the first half of each such span of its CPU time.
+    pub cycle: f64,
     /// The further requests with which it loads its code, in its first 0.1 s on another node.
     pub loading_requests: f64,
     /// Its memory in bytes, all of which it keeps using.
@@ -46,6 +48,7 @@ impl Program {
             sleeps: false,
             io_calls: 0.0,
             home_requests: 0.0,
+            cycle: f64::INFINITY,
             loading_requests: 0.0,
             bytes: 1 << 20,
             pinned: false,
@@ -126,12 +129,18 @@ impl Task {
         !self.program.sleeps && self.moves_with.is_none()
     }
 
+    /// The part of its calls and requests that it makes at present: all or none.
+    pub(super) fn activity(&self) -> f64 {
+        let cycle = self.program.cycle;
+        f64::from(self.done % cycle < cycle / 2.0)
+    }
+
     /// Its requests per second of CPU time as a guest.
     pub(super) fn request_rate(&self) -> f64 {
         const LOADING_TIME: f64 = 0.1;
         let loading =
             if self.run_here < LOADING_TIME { self.program.loading_requests } else { 0.0 };
-        self.program.home_requests + loading / LOADING_TIME
+        self.program.home_requests * self.activity() + loading / LOADING_TIME
     }
 
     pub(super) fn sample(&mut self, holder: NodeId) -> ProcessSample {

@@ -39,6 +39,52 @@ fn a_guest_that_turns_out_file_bound_returns_and_stays() {
     });
 }
 
+/// A worker of `pytest -n`, whose tests compute and use files in turn. The home sees few of its
+/// calls, because most of them open, create or remove a file.
+const TESTER: Program =
+    Program { io_calls: 100.0, home_requests: 4000.0, cycle: 2.0, ..Program::computing(60.0) };
+
+#[test]
+fn test_workers_make_at_most_one_round_trip_each() {
+    let run = Workload::Epochs { epochs: 1, workers: 6, program: TESTER };
+    for setup in [Setup::new(3), Setup::emulated(3)] {
+        for seed in 0..8 {
+            let report = run.run(setup.clone(), seed);
+            let mut left = Vec::from_iter(report.totals.moves.iter().filter(|it| it.from == 0));
+            let count = left.len();
+            left.sort_by_key(|it| it.order.unit);
+            left.dedup_by_key(|it| it.order.unit);
+            assert!(count > 0 && count == left.len(), "seed {seed}: {count} departures");
+            assert!(report.seconds < 1.05 * 360.0, "seed {seed}: {} s", report.seconds);
+        }
+    }
+}
+
+#[test]
+fn later_workers_do_not_repeat_a_move_that_files_have_undone() {
+    let program = Program { work: 10.0, ..TESTER };
+    for seed in 0..4 {
+        let run = Workload::Epochs { epochs: 10, workers: 3, program };
+        let moves = run.run(Setup::new(3), seed).totals.moves;
+        let departures = moves.iter().filter(|it| it.from == 0).count();
+        assert!((1..=3).contains(&departures), "seed {seed}: {departures}");
+    }
+}
+
+#[test]
+fn a_sibling_that_only_computes_leaves_after_a_file_bound_one() {
+    with_seeds(Setup::new(2), |cluster| {
+        let xargs = cluster.start(0, Program::shell());
+        cluster.fork(xargs, Program { pinned: true, ..ENDLESS });
+        cluster.fork(xargs, Program { work: f64::INFINITY, ..TESTER });
+        cluster.run_for(30.0);
+        assert_eq!(causes(cluster), [Cause::Cpu, Cause::Files]);
+        let next = cluster.fork(xargs, ENDLESS);
+        cluster.run_for(5.0);
+        assert_eq!(cluster.node_of(next), Some(1));
+    });
+}
+
 #[test]
 fn of_two_processes_with_a_socket_the_one_that_computes_leaves() {
     with_both_costs(2, |cluster| {
