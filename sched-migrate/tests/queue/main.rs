@@ -40,6 +40,13 @@ fn no_cpu_waits_for_a_short_job_to_arrive() {
 }
 
 #[test]
+fn a_node_takes_no_extra_job_for_which_it_might_have_to_swap() {
+    let tasks = (0..60).map(|index| task(4, if index % 5 == 0 { 350 } else { 30 }));
+    let tasks = tasks.map(|it| Task { placing_ms: 2000, ..it }).collect();
+    assert_eq!(World::new(2, 2, RAM, 1024 * MIB, tasks).finished().running_max, 4);
+}
+
+#[test]
 fn long_jobs_after_short_ones_crowd_a_node_only_a_little_and_only_once() {
     let tasks = (0..600).map(|index| task(if index < 300 { 2 } else { 300 }, 10));
     let tasks = tasks.map(|it| Task { placing_ms: 2000, ..it }).collect();

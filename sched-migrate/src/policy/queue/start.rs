@@ -169,6 +169,8 @@ struct Place {
     other_cpu: u64,
     /// The part of the former that goes unused while jobs arrive.
     idle_cpu: u64,
+    /// The most memory that one of its queued jobs may need.
+    largest_need: u64,
     /// The memory that queued jobs have, and what they have yet to take.
     queued_memory: u64,
     promised: Need,
@@ -182,12 +184,23 @@ struct Place {
 impl Place {
     /// Negative if it has more queued jobs than CPUs.
     fn free_cpus(&self) -> i64 {
-        // Long jobs that follow short ones look short, and would crowd the node for hours.
-        let idle = self.idle_cpu.min(CPU.max(u64::from(self.node.cpus) * CPU / 8));
-        let [queued, other] = [self.queued_cpu.saturating_sub(idle), self.other_cpu]
-            .map(|it| i64::try_from(whole(it)).unwrap_or(0));
+        let [queued, other] =
+            [self.queued_cpu.saturating_sub(self.usable_idle_cpu()), self.other_cpu]
+                .map(|it| i64::try_from(whole(it)).unwrap_or(0));
         let left = i64::from(self.node.cpus) - queued;
         (left - other).max(left.min(0))
+    }
+
+    /// The idle CPU time that further jobs may take. They gain too little to risk swapping, and long
+    /// ones that follow short ones look short, and would crowd the node for hours.
+    fn usable_idle_cpu(&self) -> u64 {
+        let has_ram = self.promised.most.saturating_add(self.largest_need) <= self.room();
+        let most = CPU.max(u64::from(self.node.cpus) * CPU / 8);
+        if has_ram {
+            self.idle_cpu.min(most)
+        } else {
+            0
+        }
     }
 
     fn cpu_of(&self, user: u32) -> u64 {
@@ -258,6 +271,7 @@ impl Cluster {
             if let Some(place) = places.get_mut(&it.node) {
                 place.claim(it.user, CPU.saturating_sub(cpu), Need { usual, most }, it.is_settled);
                 place.idle_cpu = place.idle_cpu.saturating_add(it.idle);
+                place.largest_need = place.largest_need.max(it.need.most);
             }
         }
         let mut cpu = BTreeMap::<u32, u64>::new();
