@@ -59,8 +59,12 @@ const PACKAGED: &[Bench] = &[
     ("balance-default-configure", defaults::configure),
     ("balance-default-redis", defaults::redis),
     ("balance-default-torch", defaults::torch),
+    ("balance-default-pytest", defaults::pytest),
     ("idle-calls", idle::calls),
 ];
+
+/// These share four guests with the packaged configuration.
+const OF_FOUR: &[Bench] = &[("four-build", build::on_many), ("four-batch", balance::many::batch)];
 
 /// These share two guests with the packaged configuration, to which they add a swap file.
 const QUEUE: &[Bench] = &[
@@ -126,10 +130,11 @@ const ENCRYPTED: &[&str] = &[
 /// take more than 15 minutes on a slow host.
 const FEWER_ROUNDS: &[(&str, u8, u8)] = &[
     ("server-pause", 1, 1),
-    ("migrate-rate", 3, 1),
+    ("drain-node", 5, 1),
+    ("migrate-rate", 5, 1),
     ("balance-memory", 1, 1),
-    ("files-build-c", 1, 1),
-    ("files-build-cxx", 1, 1),
+    ("files-build-c", 5, 1),
+    ("files-build-cxx", 5, 1),
     ("files-build-cargo", 1, 1),
 ];
 
@@ -140,9 +145,10 @@ pub(super) struct Group {
     pub benches: Vec<Bench>,
 }
 
-/// Whether its guests are pinned. The failover benchmarks replace theirs while they run.
+/// Whether its guests are pinned. The failover benchmarks replace theirs while they run, and
+/// four guests would be unequal on a host with fewer cores.
 pub(super) fn is_pinned(name: &str) -> bool {
-    FAILOVER.iter().chain(SIDES).all(|(other, _)| *other != name)
+    FAILOVER.iter().chain(SIDES).chain(OF_FOUR).all(|(other, _)| *other != name)
 }
 
 /// The size of its guests. The queue's tasks run for a fixed time, so no instructions are counted.
@@ -156,7 +162,7 @@ pub(super) fn size(name: &str) -> Size {
 /// Builds run with the packaged configuration. Most others measure a mechanism, which the balancer
 /// would disturb.
 pub(super) fn balance(name: &str) -> Balance {
-    let packaged = [PACKAGED, QUEUE, BUILDS, FIRST_BUILD, BUILD_PEERS].concat();
+    let packaged = [PACKAGED, QUEUE, OF_FOUR, BUILDS, FIRST_BUILD, BUILD_PEERS].concat();
     match packaged.iter().any(|(other, _)| *other == name) {
         true => Balance::All,
         false => Balance::Asked,
@@ -173,11 +179,9 @@ pub(super) fn default_rounds(name: &str, link: Encryption) -> u8 {
 
 /// All names.
 pub(crate) fn names() -> Vec<&'static str> {
-    [PACKAGED, QUEUE, OF_TWO, OF_THREE, BUILDS, FIRST_BUILD, BUILD_PEERS, FAILOVER, SIDES]
-        .concat()
-        .into_iter()
-        .map(|(name, _)| name)
-        .collect()
+    let shared = [PACKAGED, QUEUE, OF_TWO, OF_THREE, OF_FOUR, BUILDS].concat();
+    let apart = [FIRST_BUILD, BUILD_PEERS, FAILOVER, SIDES].concat();
+    shared.into_iter().chain(apart).map(|(name, _)| name).collect()
 }
 
 /// The selected benchmarks, on one kind of link or on all that they support. A word selects the
@@ -196,7 +200,8 @@ pub(super) fn select(words: &[String], link: Option<Encryption>) -> Result<Vec<G
         _ => words.iter().any(|word| selects(word, name)),
     };
     let builds = [BUILDS, FIRST_BUILD].into_iter().chain(BUILD_PEERS.chunks(1)).map(|one| (2, one));
-    let groups = [(2, PACKAGED), (2, QUEUE), (2, OF_TWO), (3, OF_THREE)].into_iter().chain(builds);
+    let shared = [(2, PACKAGED), (2, QUEUE), (2, OF_TWO), (3, OF_THREE), (4, OF_FOUR)];
+    let groups = shared.into_iter().chain(builds);
     let groups = groups.chain(FAILOVER.chunks(1).chain(SIDES.chunks(1)).map(|one| (3, one)));
     let mut selected = Vec::new();
     for (nodes, all) in groups {

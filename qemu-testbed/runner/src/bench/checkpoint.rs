@@ -42,7 +42,7 @@ pub(super) fn beside_criu(cluster: &mut Cluster, report: &mut Report) -> Result<
     let bars = [
         ("pause", Bar::AtMost(0.1)),
         ("save", Bar::AtMost(2.0)),
-        ("restore", Bar::AtMost(4.0)),
+        ("restore", Bar::AtMost(2.5)),
         ("restore from disk", Bar::Shown),
         ("increment", Bar::AtMost(1.0)),
     ];
@@ -114,9 +114,10 @@ fn compare(
     bars: &[(&str, Bar)],
 ) -> Result<()> {
     let mut rounds: [Vec<Round>; 2] = Default::default();
-    for _ in 0..options::rounds() {
+    let discarded = options::discarded(options::rounds());
+    for round in 0..discarded + options::rounds() {
         for (side, rounds) in sides.iter().zip(&mut rounds) {
-            rounds.push(Round::run(cluster, side)?);
+            rounds.extend(Some(Round::run(cluster, side)?).filter(|_| round >= discarded));
         }
     }
     bars.iter().try_for_each(|&(name, bar)| {

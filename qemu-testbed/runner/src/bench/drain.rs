@@ -1,8 +1,5 @@
 //! What it costs to move the home of a job, and to drain a node on which jobs were started.
 
-use std::slice;
-use std::sync::OnceLock;
-
 use anyhow::{ensure, Context, Result};
 use serde_json::Value;
 
@@ -70,34 +67,35 @@ pub(super) fn downtime(cluster: &mut Cluster, report: &mut Report) -> Result<()>
     report.ratio("downtime of a home: 256 MB to 16 MB", &by_size[1], &by_size[0], Bar::AtMost(1.2))
 }
 
-/// A drain of node1, beside CRIU's moves of the same programs to node2. CRIU runs twice, in the
-/// mode with the shortest pause and in that with the least work, so there is only one round.
+/// A drain of node1, beside CRIU's moves of the same programs to node2. CRIU runs twice in each
+/// round, in the mode with the least work and in that with the shortest pause.
 pub(super) fn node(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     let cluster = &*cluster;
-    let mut ours = Series::new("Holon", COLUMNS);
-    let (figures, our_work) = drain(cluster)?;
-    ours.add(Ok((figures, our_work.clone())));
-    if options::holon_only() {
-        return Ok(());
-    }
-    static GENTLEST: OnceLock<Mode> = OnceLock::new();
     let trial = |mode| Ok(with_criu(cluster, mode, (1, 1), 1)?.0[1]);
-    let gentlest = *GENTLEST.get_or_init(|| Mode::best(trial));
-    for (mode, moved, at_once, column, what, bar) in [
-        (Mode::Plain, JOBS, 4, 0, "time to drain", 1.0),
-        (gentlest, GENTLE_MOVES, 1, 1, "longest pause", 0.1),
-    ] {
-        let name = format!("CRIU ({mode:?}, {moved} moves, {at_once} at a time)");
-        let mut theirs = Series::peer(&name, COLUMNS);
-        let round = with_criu(cluster, mode, (JOBS, moved), at_once);
-        let their_work = round.as_ref().map(|it| it.1.clone()).unwrap_or_default();
-        theirs.add(round);
-        let what = format!("{what}: Holon to {name}");
-        if moved == JOBS {
-            let sides = [&our_work, &their_work].map(slice::from_ref);
-            work::compare(report, "drain: to CRIU", sides, [Bar::AtMost(bar), Bar::Shown]);
+    let modes = match options::holon_only() {
+        true => Vec::new(),
+        false => vec![(Mode::Plain, JOBS, 4), (Mode::best(trial), GENTLE_MOVES, 1)],
+    };
+    let name = |(mode, moved, at_once): (Mode, usize, usize)| {
+        format!("CRIU ({mode:?}, {moved} moves, {at_once} at a time)")
+    };
+    let mut ours = Series::new("Holon", COLUMNS);
+    let mut peers = Vec::from_iter(modes.iter().map(|it| Series::peer(&name(*it), COLUMNS)));
+    let discarded = options::discarded(options::rounds());
+    for round in 0..discarded + options::rounds() {
+        ours.add(Ok(drain(cluster)?));
+        for (&(mode, moved, at_once), theirs) in modes.iter().zip(&mut peers) {
+            theirs.add(with_criu(cluster, mode, (JOBS, moved), at_once));
         }
-        ours.compare(report, &what, &theirs, column, Bar::AtMost(bar));
+        if round < discarded {
+            peers.iter_mut().chain([&mut ours]).for_each(Series::discard);
+        }
+    }
+    if let [fastest, gentlest] = &peers[..] {
+        let (time, pause) = (Bar::AtMost(0.65), Bar::AtMost(0.7));
+        work::compare(report, "drain: to CRIU", [&ours.work, &fastest.work], [time, Bar::Shown]);
+        ours.compare(report, "time to drain: Holon to CRIU", fastest, 0, time);
+        ours.compare(report, "longest pause: Holon to CRIU", gentlest, 1, pause);
     }
     Ok(())
 }

@@ -6,7 +6,9 @@ use super::nfs;
 use super::report::{median, Bar, Report};
 use crate::support::cluster::{as_user, Cluster, PROGRAMS, SOON};
 
-const ROUNDS: usize = 3;
+/// The rounds of single calls, of which the first is discarded.
+const ROUNDS: usize = 6;
+const LENT_ROUNDS: usize = 3;
 const LENT: usize = 100_000;
 /// What the program measures, in its order, and what the tree may take for it beside the home.
 const CALLS: [(&str, Bar); 6] = [
@@ -14,7 +16,7 @@ const CALLS: [(&str, Bar); 6] = [
     ("missing name", Bar::AtMost(3.0)),
     ("open, read, close", Bar::AtMost(3.0)),
     ("list of 1,000", Bar::AtMost(3.0)),
-    ("create, write, close", Bar::Shown),
+    ("create, write, close", Bar::AtMost(10.0)),
     ("rename", Bar::Shown),
 ];
 
@@ -41,11 +43,14 @@ fn calls_over_nfs(cluster: &Cluster) -> Result<Vec<f64>> {
     figures(&nfs::with_mount(cluster, &[2], || cluster.sh(2, &line))?)
 }
 
-/// Parses the output of all rounds.
+/// Parses the output of all rounds, and leaves out the first.
 fn figures(output: &str) -> Result<Vec<f64>> {
     let words = output.split_whitespace();
     ensure!(words.clone().count() == ROUNDS * CALLS.len(), "filecalls printed: {output}");
-    words.map(|word| word.parse().with_context(|| format!("filecalls printed {word}"))).collect()
+    words
+        .skip(CALLS.len())
+        .map(|word| word.parse().with_context(|| format!("filecalls printed {word}")))
+        .collect()
 }
 
 /// All rounds of one process at home, and again after it has moved to node2.
@@ -77,7 +82,7 @@ pub(super) fn lent(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
         Ok((each.sum::<Result<f64, _>>()? / CALLS.len() as f64).exp())
     };
     // Lending takes minutes, in which a host's speed changes: node3, which lends none, tells how.
-    let rounds = || (0..ROUNDS).map(|_| Ok(mean(1)? / mean(3)?)).collect::<Result<Vec<f64>>>();
+    let rounds = || (0..LENT_ROUNDS).map(|_| Ok(mean(1)? / mean(3)?)).collect::<Result<Vec<f64>>>();
     let before = rounds()?;
     let job = cluster.run(1, "--cwd /tmp/lent -- sleep 77777")?;
     cluster.migrate(&cluster.find(1, job, "sleep")?, 2)?;

@@ -7,7 +7,7 @@ use clap::{value_parser, Args};
 
 use crate::instance::control::Encryption;
 
-pub(super) const ROUNDS: u8 = 3;
+pub(super) const ROUNDS: u8 = 5;
 
 static CHOSEN: OnceLock<Options> = OnceLock::new();
 static DEFAULT_ROUNDS: AtomicU8 = AtomicU8::new(ROUNDS);
@@ -18,8 +18,8 @@ pub(crate) struct Options {
     /// Use only this kind of link [default: both, if a benchmark supports WireGuard]
     #[arg(long, value_enum)]
     pub encryption: Option<Encryption>,
-    /// How often each side of a comparison is measured, unless a benchmark has a fixed number
-    /// [default: 3, or fewer in a long benchmark]
+    /// How often each side of a comparison is measured, unless a benchmark has a fixed number.
+    /// Several rounds follow one that is discarded [default: 5, or fewer in a long benchmark]
     #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(1..))]
     rounds: Option<u8>,
     /// Skip what Holon is compared with, if a benchmark supports that
@@ -42,6 +42,12 @@ pub(super) fn set_default_rounds(rounds: u8) {
 pub(super) fn rounds() -> usize {
     let chosen = CHOSEN.get().and_then(|it| it.rounds);
     chosen.unwrap_or_else(|| DEFAULT_ROUNDS.load(Ordering::Relaxed)).into()
+}
+
+/// How many rounds are discarded before so many. The emulator translates the code in the first,
+/// which burdens whichever side runs it first.
+pub(super) fn discarded(rounds: usize) -> usize {
+    usize::from(rounds > 1)
 }
 
 /// Sampling slows the guests, so a profiled run is compared with nothing.

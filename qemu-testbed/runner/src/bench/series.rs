@@ -12,6 +12,8 @@ pub(super) struct Series<const N: usize> {
     columns: [&'static str; N],
     is_skipped: bool,
     rounds: Vec<[f64; N]>,
+    /// What the guests have done in each round.
+    pub work: Vec<Work>,
     has_failed: bool,
 }
 
@@ -23,6 +25,7 @@ impl<const N: usize> Series<N> {
             columns,
             is_skipped: false,
             rounds: Vec::new(),
+            work: Vec::new(),
             has_failed: false,
         }
     }
@@ -49,12 +52,19 @@ impl<const N: usize> Series<N> {
                 let parts: Vec<_> = named.map(|(name, it)| format!("{it:9.1} {name}")).collect();
                 println!("{title}{}{work}", parts.join(","));
                 self.rounds.push(figures);
+                self.work.push(work);
             }
             Err(error) => {
                 println!("{title}failed: {error:#}");
                 self.has_failed = true;
             }
         }
+    }
+
+    /// Drops the rounds so far.
+    pub(super) fn discard(&mut self) {
+        println!("  that round of {} is discarded", self.name);
+        (self.rounds, self.work) = Default::default();
     }
 
     /// Reports the ratio of one column over the rounds that both sides have, and any failure.

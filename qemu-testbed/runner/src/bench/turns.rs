@@ -124,7 +124,7 @@ pub(super) struct Turns {
 
 impl Turns {
     /// Measures each side in each round. A side that fails, or prints something else than the first
-    /// one of its round, is not run again.
+    /// one of its round, is not run again. The round that is printed as 0 does not count.
     pub(super) fn take(
         cluster: &Cluster,
         load: &str,
@@ -145,8 +145,10 @@ impl Turns {
         println!("\n{load}");
         let mut turns = Self::new(load, sides);
         turns.sides.retain(|(side, _)| side.is_ours() || !options::holon_only());
-        for round in 0..rounds {
-            turns.round(round, |side| {
+        let discarded = options::discarded(rounds);
+        for round in 0..discarded + rounds {
+            let number = round + 1 - discarded;
+            turns.round(number, |side| {
                 let since = side.is_ours().then(|| last_event(cluster));
                 let (mut measured, work) = work::during(|| match side.is_ours() {
                     true => profile::during(cluster, load, || measure(side, round)),
@@ -157,9 +159,12 @@ impl Turns {
                 }
                 let moves = since.map(|since| moves(cluster, &since)).unwrap_or_default();
                 let (Measured { figure, detail, work, .. }, name) = (&measured, side.name());
-                println!("  round {}  {name:14}{figure:8.2}{moves}{detail}{work}", round + 1);
+                println!("  round {number}  {name:14}{figure:8.2}{moves}{detail}{work}");
                 Ok(measured)
             });
+            if number == 0 {
+                turns.discard();
+            }
         }
         for (side, figures) in &turns.sides {
             if let Ok(figures) = figures {
@@ -174,7 +179,13 @@ impl Turns {
         Self { load: load.to_owned(), sides, work: Vec::new() }
     }
 
-    fn round(&mut self, round: usize, mut measure: impl FnMut(Side) -> Result<Measured>) {
+    /// Drops the figures so far. A side that has failed is still not run again.
+    fn discard(&mut self) {
+        self.sides.iter_mut().flat_map(|it| &mut it.1).for_each(Vec::clear);
+        self.work.clear();
+    }
+
+    fn round(&mut self, number: usize, mut measure: impl FnMut(Side) -> Result<Measured>) {
         let best = self.schedulers().filter_map(|(_, all)| all.first().copied()).reduce(f64::min);
         let mut first: Option<(Side, Vec<String>)> = None;
         for (side, result) in &mut self.sides {
@@ -194,7 +205,7 @@ impl Turns {
             match checked {
                 Ok(figure) => figures.push(figure),
                 Err(error) => {
-                    println!("  round {}  {:14}failed: {error:#}", round + 1, side.name());
+                    println!("  round {number}  {:14}failed: {error:#}", side.name());
                     *result = Err(error);
                 }
             }
@@ -220,16 +231,16 @@ impl Turns {
 
     /// Reports the ratio of our side to another one, or that it is missing.
     pub(super) fn compare(&self, report: &mut Report, other: Side, bar: Bar) {
-        self.compare_with_total(report, other, bar, Bar::Shown);
+        self.compare_with_work(report, other, bar, [Bar::Shown; 2]);
     }
 
-    /// Like [`Self::compare`], with a target for the instructions of all nodes too.
-    pub(super) fn compare_with_total(
+    /// Like [`Self::compare`], with targets for the instructions of the busiest node and of all.
+    pub(super) fn compare_with_work(
         &self,
         report: &mut Report,
         other: Side,
         bar: Bar,
-        total: Bar,
+        work_bars: [Bar; 2],
     ) {
         let what = format!("{}: to {}", self.load, other.name());
         let ours = self.sides.iter().map(|it| it.0).find(|side| side.is_ours());
@@ -248,7 +259,7 @@ impl Turns {
             self.work.iter().filter(|it| wanted(it.0)).map(|it| it.1.clone()).collect()
         };
         let (ours, theirs) = (of(&Side::is_ours), of(&|side| side == other));
-        work::compare(report, &what, [&ours, &theirs], [Bar::Shown, total]);
+        work::compare(report, &what, [&ours, &theirs], work_bars);
     }
 
     /// Reports the ratios to all schedulers. The target applies to the best one.
@@ -284,7 +295,7 @@ mod tests {
 
     use super::*;
 
-    const ROUNDS: usize = 3;
+    const ROUNDS: usize = options::ROUNDS as usize;
 
     fn play(measure: impl Fn(Side) -> Result<Measured>) -> Turns {
         let mut turns = Turns::new("load", &[Side::Balanced, Side::Parallel, Side::Slurm]);
@@ -299,6 +310,15 @@ mod tests {
         assert_eq!(turns.figures(Side::Balanced).expect("figures"), [2.0; ROUNDS]);
         assert_eq!(turns.figures(Side::Parallel).expect("figures"), [2.0]);
         assert_eq!(turns.best_scheduler(), Some(Side::Slurm));
+    }
+
+    #[test]
+    fn a_discarded_round_leaves_no_figure() {
+        let mut turns = play(|_| Ok(Measured::new(9.0, ["a"])));
+        turns.discard();
+        turns.round(1, |_| Ok(Measured::new(1.0, ["a"])));
+        assert_eq!(turns.figures(Side::Balanced).expect("figures"), [1.0]);
+        assert_eq!(turns.work.len(), turns.sides.len());
     }
 
     #[test]

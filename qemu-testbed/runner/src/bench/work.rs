@@ -79,7 +79,7 @@ impl Done {
         Some(done)
     }
 
-    fn instructions(&self) -> u64 {
+    pub(super) fn instructions(&self) -> u64 {
         self.user + self.kernel + self.module
     }
 }

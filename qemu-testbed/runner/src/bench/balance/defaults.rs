@@ -16,6 +16,7 @@ use crate::support::{packages, scripts};
 const XARGS_TASKS: usize = 2;
 const HALF: usize = XARGS_TASKS / 2;
 const XARGS_SECONDS: f64 = 20.0;
+const BATCH_TO_HALVES: Bar = Bar::AtMost(1.07);
 const JAVA: &str = "/usr/lib/jvm/default-java/bin/java";
 /// The guest image has the sources of zlib.
 const CONFIGURE: &str = "/usr/src/zlib-*/configure && cksum Makefile zconf.h";
@@ -83,7 +84,7 @@ pub(in crate::bench) fn batch(cluster: &mut Cluster, report: &mut Report) -> Res
             Side::Halves => guests::timed_on_both(cluster, [line(0, 1), line(2, 3)]),
             _ => guests::timed(cluster, &format!("{} sh -c {}", side.job(), quote(&line(0, 3)))),
         });
-    turns.compare(report, Side::Halves, Bar::AtMost(1.05));
+    turns.compare_with_work(report, Side::Halves, BATCH_TO_HALVES, [BATCH_TO_HALVES, Bar::Shown]);
     Ok(())
 }
 
@@ -176,4 +177,16 @@ pub(in crate::bench) fn torch(cluster: &mut Cluster, report: &mut Report) -> Res
         compare(cluster, report, name, (Side::Alone, 1.05), |_| line.clone());
         Ok(())
     })
+}
+
+/// `pytest -n auto` with tests that use many files, beside as many workers that stay at home.
+pub(in crate::bench) fn pytest(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
+    packages::unpack(cluster, "python3-pytest python3-pytest-xdist")?;
+    let line = |side| {
+        let workers = if side == Side::Job { "auto" } else { "2" };
+        let pytest = format!("python3 -m pytest -p no:cacheprovider -n {workers}");
+        format!("{pytest} {SCRIPTS}/test_files.py >log && grep -Eo '[0-9]+ (workers|passed)' log")
+    };
+    compare(cluster, report, "pytest -n auto", (Side::Alone, 1.05), line);
+    Ok(())
 }

@@ -4,6 +4,7 @@
 pub(super) mod arrivals;
 pub(super) mod batch;
 pub(super) mod defaults;
+pub(super) mod many;
 pub(super) mod memory;
 pub(super) mod overhead;
 pub(super) mod peers;

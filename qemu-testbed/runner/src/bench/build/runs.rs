@@ -1,5 +1,7 @@
 //! Times a build on each side, and checks what it has produced.
 
+use std::io::Write;
+
 use anyhow::{ensure, Context, Result};
 
 use super::activity::Activity;
@@ -13,14 +15,16 @@ use crate::support::cluster::Cluster;
 /// The local build comes first, because the others must produce what it did.
 const SIDES: [Side; 2] = [Side::Alone, Side::Job];
 const TO_FASTEST_PEER: Bar = Bar::AtMost(0.85);
-const INSTRUCTIONS_TO_ONE_NODE: Bar = Bar::AtMost(1.08);
+const TO_HALVES: Bar = Bar::AtMost(1.1);
+/// For the instructions of all nodes together.
+const ALL_TO_ONE_NODE: Bar = Bar::AtMost(1.08);
 /// The bytes that node2 receives during the first build, divided by the size of the sources.
 const RECEIVED_TO_SOURCES: Bar = Bar::AtMost(1.5);
 
 /// A source tree of the ordinary user on node1.
 pub(super) struct Project<'a> {
     cluster: &'a Cluster,
-    dir: String,
+    pub(super) dir: String,
     source_bytes: u64,
 }
 
@@ -34,6 +38,15 @@ impl<'a> Project<'a> {
             size.trim().parse().with_context(|| format!("projects.sh printed {size}"))?;
         println!("Its sources have {source_bytes} bytes.");
         Ok(Self { cluster, dir, source_bytes })
+    }
+
+    /// Gives node2 a copy of its own, as it is now.
+    pub(super) fn copy_to_node2(&self) -> Result<()> {
+        const ARCHIVE: &str = "/var/tmp/project.tar.base64";
+        let (mut file, dir) = (tempfile::NamedTempFile::new()?, &self.dir);
+        writeln!(file, "{}", self.cluster.sh(1, &format!("tar -cP {dir} | base64"))?)?;
+        self.cluster.push(2, file.path(), ARCHIVE)?;
+        self.cluster.sh(2, &format!("rm -rf {dir} && base64 -d {ARCHIVE} | tar -xP")).map(drop)
     }
 
     /// Runs a shell line in its directory.
@@ -51,6 +64,8 @@ pub(super) struct Build {
     pub command: &'static str,
     /// The files that the build produces.
     pub outputs: &'static str,
+    /// The targets of `make` for each node in a split by hand, which take about equally long.
+    pub halves: Option<[&'static str; 2]>,
 }
 
 /// The runs of one build.
@@ -109,24 +124,36 @@ impl<'a> Runs<'a> {
         run(Side::Job.job())
     }
 
-    /// Lets all sides take turns. `bar` applies to the ratio to one node.
-    pub(super) fn warm(&mut self, report: &mut Report, peers: &Peers<'_>, bar: Bar) {
-        let sides: Vec<_> = SIDES.into_iter().chain(peers.sides()).collect();
+    /// Lets all sides take turns. The bars are for the ratios to one node: of the time, and of the
+    /// busiest node's instructions.
+    pub(super) fn warm(&mut self, report: &mut Report, peers: &Peers<'_>, [time, work]: [Bar; 2]) {
+        let halves = self.build.halves.map(|_| Side::Halves);
+        let sides: Vec<_> = SIDES.into_iter().chain(halves).chain(peers.sides()).collect();
         let turns = Turns::take(self.project.cluster, self.build.name, &sides, |side, _| {
             self.project.run(self.build.reset)?;
-            match SIDES.contains(&side) {
-                true => Ok(self.measure(side, side.job())?.0),
-                false => peers.measure(side, |prefix| Ok(self.measure(side, prefix)?.0)),
+            match (side, self.build.halves) {
+                (Side::Halves, Some(halves)) => self.measure_halves(halves),
+                (Side::Alone | Side::Job, _) => Ok(self.measure(side, side.job())?.0),
+                _ => peers.measure(side, |prefix| Ok(self.measure(side, prefix)?.0)),
             }
         });
-        turns.compare_with_total(report, Side::Alone, bar, INSTRUCTIONS_TO_ONE_NODE);
+        turns.compare_with_work(report, Side::Alone, time, [work, ALL_TO_ONE_NODE]);
+        halves.into_iter().for_each(|side| turns.compare(report, side, TO_HALVES));
         turns.compare_with_schedulers(report, TO_FASTEST_PEER);
+    }
+
+    /// Each node compiles its half in its own copy. Nothing is linked, and no file is sent.
+    fn measure_halves(&self, halves: [&str; 2]) -> Result<Measured> {
+        let Project { cluster, dir, .. } = self.project;
+        guests::run_on(cluster, 2, &format!("cd {dir} && {}", self.build.reset))?;
+        guests::timed_on_both(cluster, halves.map(|it| format!("cd {dir} && make -s {it}")))
     }
 
     /// Runs the build once, with `prefix` before its command.
     fn measure(&mut self, side: Side, prefix: &str) -> Result<(Measured, Activity)> {
         let Project { cluster, dir, .. } = self.project;
-        let line = format!("cd {dir} && jobs={} && {prefix} {}", jobs(side), self.build.command);
+        let (jobs, command) = (jobs(cluster, side), self.build.command);
+        let line = format!("cd {dir} && jobs={jobs} && {prefix} {command}");
         let mut measured = Measured::new(0.0, []);
         let activity = Activity::during(cluster, || {
             let timed = guests::timed(cluster, &line)?;
@@ -156,9 +183,9 @@ impl<'a> Runs<'a> {
 
 /// One job for each CPU. Under emulation, two compilers that share a CPU take far longer than one
 /// after the other, whichever tool has started them.
-fn jobs(side: Side) -> usize {
+fn jobs(cluster: &Cluster, side: Side) -> usize {
     match side {
         Side::Alone => 1,
-        _ => 2,
+        _ => cluster.len(),
     }
 }
