@@ -188,6 +188,8 @@ pub trait Caller {
     fn leads_other_threads(&self) -> bool;
     /// Whether its process has further threads.
     fn has_other_threads(&self) -> bool;
+    /// The user and group IDs with which it accesses files, unless it is in a sandbox.
+    fn file_ids(&self) -> Option<(u32, u32)>;
     /// Whether it has children.
     fn has_children(&self) -> bool;
     /// Whether the process with this ID has children in its process group, and does not lead that.

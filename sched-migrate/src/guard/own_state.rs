@@ -82,6 +82,9 @@ fn stays_movable(call: Call, args: &[u64; 6], caller: &dyn Caller) -> bool {
             usize::try_from(first).is_ok_and(|count| count <= netproto::msg::fs::GROUPS_MAX)
                 && !caller.has_other_threads()
         }
+        // ncurses sets these to what they are, in every program that loads readline.
+        Call::setfsuid if caller.file_ids().is_some_and(|(uid, _)| uid == first) => true,
+        Call::setfsgid if caller.file_ids().is_some_and(|(_, gid)| gid == first) => true,
         // These change one thread, and a move needs all to be alike.
         Call::setuid
         | Call::setgid
@@ -228,5 +231,13 @@ mod tests {
         };
         assert_eq!((bind(0, &caller), bind(8, &caller)), (Local, PreferHome(Cause::Pins)));
         assert_eq!(bind(0, &Fake { has_older_home: true, ..caller }), PreferHome(Cause::Pins));
+    }
+
+    #[test]
+    fn a_thread_may_set_its_file_ids_to_what_they_are() {
+        let threaded = Fake { is_full: true, ..MOVED };
+        let is_local = |name, id| check(&syscall(name, &[id]), &threaded) == Local;
+        assert_eq!([1000, 100].map(|id| is_local("setfsuid", id)), [true, false]);
+        assert_eq!([1000, 100].map(|id| is_local("setfsgid", id)), [false, true]);
     }
 }

@@ -132,6 +132,10 @@ impl Caller for Fake<'_> {
         self.is_full
     }
 
+    fn file_ids(&self) -> Option<(u32, u32)> {
+        Some((1000, 100))
+    }
+
     fn has_children(&self) -> bool {
         self.is_full
     }

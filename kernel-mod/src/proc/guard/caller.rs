@@ -8,6 +8,7 @@ use ckpt::{
 };
 use kapi::{
     fd::file_ref::FileRef,
+    fs::client::with_caller,
     mm::memory_policy,
     task::{
         relatives::Relative,
@@ -153,6 +154,11 @@ impl Caller for Guest<'_> {
 
     fn has_other_threads(&self) -> bool {
         self.0.ids().threads > 1
+    }
+
+    fn file_ids(&self) -> Option<(u32, u32)> {
+        // In a user namespace of its own, the caller's numbers mean other IDs.
+        with_caller(|caller| caller.map(|it| (it.uid, it.gid))).filter(|_| !self.is_sandboxed())
     }
 
     fn has_children(&self) -> bool {
