@@ -72,7 +72,7 @@ impl Config {
             rto_min: Duration::from_ms(10),
             rto_max: Duration::from_ms(500),
             queue_slack: Duration::from_us(50),
-            ack_delay: Duration::from_ms(2),
+            ack_delay: Duration::from_ms(1),
             timescale: 1,
             module_version: 1,
             features: 0,

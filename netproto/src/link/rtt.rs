@@ -100,9 +100,9 @@ mod tests {
         let none = Duration::ZERO;
         assert_eq!(rtt.rto(0), config.rto_initial);
         rtt.on_sample(Instant::ZERO, Duration::from_ms(20), none);
-        assert_eq!(rtt.rto(0), Duration::from_ms(20 + 40 + 2));
-        assert_eq!(rtt.probe_timeout(), Duration::from_ms(42));
-        assert_eq!(rtt.rto(1), Duration::from_ms(124));
+        assert_eq!(rtt.rto(0), Duration::from_ms(20 + 40 + 1));
+        assert_eq!(rtt.probe_timeout(), Duration::from_ms(41));
+        assert_eq!(rtt.rto(1), Duration::from_ms(122));
         assert_eq!(rtt.rto(40), config.rto_max);
         for ms in 0..200 {
             rtt.on_sample(Instant::from_ns(ms * 1_000_000), Duration::from_us(100), none);

@@ -113,7 +113,7 @@ fn the_tail_is_probed_once_and_then_times_out() {
     fixture.send(ms(100), Class::Control);
     fixture.send(ms(100), Class::Control);
     let probe_at = fixture.flight.deadline(&fixture.rtt).expect("a probe");
-    assert_eq!(probe_at, ms(142), "two round trips and the delay of an ack");
+    assert_eq!(probe_at, ms(141), "two round trips and the delay of an ack");
     let outcome = fixture.pass(probe_at);
     assert!(outcome.is_probe && fixture.flight.is_probe_pending());
     assert_eq!((lost(&fixture.reported), outcome.lost_packets), (vec![3], 0), "the last one again");

@@ -1,5 +1,5 @@
-//! Keeps a process at home if system calls or waits for files have undone the moves of its siblings,
-//! or would.
+//! Keeps a process at home if system calls or waits for files have undone the moves of its
+//! siblings, or would.
 //!
 //! The workers of one program make the same calls, and may be replaced long before one of them has
 //! a history of its own.

@@ -191,8 +191,8 @@ impl Place {
         (left - other).max(left.min(0))
     }
 
-    /// The idle CPU time that further jobs may take. They gain too little to risk swapping, and long
-    /// ones that follow short ones look short, and would crowd the node for hours.
+    /// The idle CPU time that further jobs may take. They gain too little to risk swapping, and
+    /// long ones that follow short ones look short, and would crowd the node for hours.
     fn usable_idle_cpu(&self) -> u64 {
         let has_ram = self.promised.most.saturating_add(self.largest_need) <= self.room();
         let most = CPU.max(u64::from(self.node.cpus) * CPU / 8);
