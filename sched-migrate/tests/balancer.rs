@@ -40,6 +40,7 @@ impl Node {
             user: 0,
             pinned: false,
             barred: 0,
+            is_queued: false,
             has_remote_descendants: false,
             threads: 1,
             cpus_max: u32::MAX,

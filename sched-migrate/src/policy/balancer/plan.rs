@@ -113,6 +113,7 @@ impl Balancer {
             && claim.history.spent_ms > claim.history.age_ms / AGE_PER_COST;
         let obstacle = (self.is_paused.then_some(Stay::Paused))
             .or(unit.obstacle)
+            .or((unit.is_queued && claim.cause == Cause::Cpu).then_some(Stay::Pinned))
             .or(overlapping.map(|_| Stay::Scattered))
             .or(best_case.objection)
             .or(self.peers.are_all_in(unit.barred).then_some(Stay::OtherCpu))

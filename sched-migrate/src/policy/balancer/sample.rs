@@ -57,6 +57,8 @@ pub struct ProcessSample {
     pub user: UserId,
     /// Whether it and its descendants must stay.
     pub pinned: bool,
+    /// Whether its home's queue is about to fill any free CPU, so that it must not leave for one.
+    pub is_queued: bool,
     /// The nodes whose CPU does not suit it, as one bit for each of the first 64.
     pub barred: u64,
     /// Whether one of its descendants runs on another node.

@@ -24,6 +24,7 @@ pub(super) struct Unit {
     pub(super) home: NodeId,
     pub(super) user: UserId,
     pub(super) is_guest: bool,
+    pub(super) is_queued: bool,
     pub(super) group: Group,
     /// The positions of its members in the list of units, which is in preorder.
     pub(super) members: Range<usize>,
@@ -118,6 +119,7 @@ impl Unit {
             home: sample.home,
             user: sample.user,
             is_guest,
+            is_queued: sample.is_queued,
             group: Group::of(sample),
             members: at..at + 1,
             root: at,

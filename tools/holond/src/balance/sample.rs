@@ -76,7 +76,7 @@ impl Sampler {
             let state = cluster.state();
             let (home, uid, is_queued) =
                 state.jobs.get(it.job).map(|it| (it.home, it.account.uid, it.queued.is_some()))?;
-            let is_kept = is_queued && home == cluster.node.own() && state.queue_fills_cpus;
+            let is_filling = state.filling_queues.get(&home).is_some_and(|it| Instant::now() < *it);
             drop(state);
             let is_placed = is_listed(&it.comm, &cluster.node.config.place)
                 && may_be_placed(it, home == cluster.node.own());
@@ -86,7 +86,8 @@ impl Sampler {
                 command: command_of(it),
                 home,
                 user: if has_users { uid } else { 0 },
-                pinned: is_kept || holds.is_pinned(id),
+                pinned: holds.is_pinned(id),
+                is_queued: is_queued && is_filling,
                 barred: *barred.entry(it.job).or_insert_with(|| cpus.barred(cluster, it.job)),
                 has_remote_descendants: scattered.contains(&id),
                 threads: it.threads,

@@ -33,9 +33,9 @@ pub(crate) struct State {
     pub(crate) jobs_whole_since: Option<String>,
     /// Whether the last wait for a job number from the log was in vain.
     pub(super) numbering_failed: bool,
-    /// Whether this home's queue is starting jobs, and runs no more here than there are CPUs. A
-    /// free CPU elsewhere is then for the next job, which is cheaper to place than one to move.
-    pub(crate) queue_fills_cpus: bool,
+    /// The homes whose queues are starting jobs, and until when that is assumed. A free CPU is then
+    /// for the next job, which is cheaper to place than a running one is to move.
+    pub(crate) filling_queues: BTreeMap<u32, Instant>,
     /// The cordon state of each node.
     pub(crate) cordons: Cordons,
     /// Why this node takes no guests, if it does not.

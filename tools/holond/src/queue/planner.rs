@@ -73,16 +73,22 @@ impl Planner {
         }
     }
 
+    /// Jobs that start as fast as they are submitted never wait, but more of them are coming.
+    fn is_filling(&self, queue: &Queue) -> bool {
+        self.chosen.is_some_and(|at| at.elapsed() < WATCH_TIME)
+            || queue.tickets().lines.values().any(|it| it.waiting() > 0 && !it.is_resting())
+    }
+
+    /// Jobs that have piled up at home are left to the balancer.
     fn tell_balancer(&self, queue: &Queue) {
-        let (own, tickets) = (queue.node.own(), queue.tickets());
-        let mut state = queue.cluster.state();
-        let runs = |job: u32| state.jobs.get(job).is_none_or(|it| !it.state().is_over());
-        let at_home = tickets.started.iter().filter(|it| it.1.node == own && runs(*it.0)).count();
+        let own = queue.node.own();
+        let at_home = {
+            let (tickets, state) = (queue.tickets(), queue.cluster.state());
+            let runs = |job: u32| state.jobs.get(job).is_none_or(|it| !it.state().is_over());
+            tickets.started.iter().filter(|it| it.1.node == own && runs(*it.0)).count()
+        };
         let fits = self.reports.get(&own).is_some_and(|it| at_home <= it.cpus as usize);
-        let is_waiting = tickets.lines.values().any(|it| it.waiting() > 0 && !it.is_resting());
-        // Jobs that start as fast as they are submitted never wait, but more of them are coming.
-        let is_starting = self.chosen.is_some_and(|at| at.elapsed() < WATCH_TIME);
-        state.queue_fills_cpus = (is_waiting || is_starting) && fits;
+        reports::note_filling(queue, own, fits && self.is_filling(queue));
     }
 
     fn poll(&mut self, queue: &Queue) {
@@ -91,7 +97,8 @@ impl Planner {
         let (mut slots, silent) = (cluster.all_up(), load::silent(cluster));
         slots.retain(|it| *it == own || !silent.contains(it) && !self.silent.contains_key(it));
         self.reports.clear();
-        for (slot, reply) in cluster.call_each(&slots, &GetRoom, QUERY_TIME) {
+        let request = GetRoom { is_filling: self.is_filling(queue) };
+        for (slot, reply) in cluster.call_each(&slots, &request, QUERY_TIME) {
             match reply {
                 Ok(report) => _ = self.reports.insert(slot, report),
                 Err(CallError::TimedOut) => _ = self.silent.insert(slot, Instant::now()),

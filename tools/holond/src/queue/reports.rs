@@ -15,12 +15,19 @@ use std::time::{Duration, Instant};
 /// How old a sample may be, so that several homes share one.
 const SAMPLE_AGE_MAX: Duration = Duration::from_millis(300);
 
+/// How long a home counts as starting jobs after it has said so, which it does in each poll.
+const FILLING_TIME: Duration = Duration::from_secs(8);
+
 /// The most starts of one user that are in progress at a time. They can hang on that user's files.
 const LAUNCHES_MAX: usize = 8;
 
 /// Asks a node for its room, and for the jobs of its own queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct GetRoom;
+pub(super) struct GetRoom {
+    /// Whether the sender's queue is starting jobs.
+    #[serde(default)]
+    pub(super) is_filling: bool,
+}
 request!(GetRoom => Report);
 
 /// The fields have the meanings of those in `sched_migrate::policy::queue`.
@@ -106,6 +113,12 @@ pub(super) fn own(queue: &Queue) -> Report {
         claims,
         lines,
     }
+}
+
+/// Tells the balancer whether a home's queue is starting jobs.
+pub(super) fn note_filling(queue: &Queue, home: u32, is_filling: bool) {
+    let until = Instant::now() + if is_filling { FILLING_TIME } else { Duration::ZERO };
+    queue.cluster.state().filling_queues.insert(home, until);
 }
 
 pub(super) fn is_cordoned(queue: &Queue) -> bool {

@@ -62,7 +62,13 @@ pub(super) fn register(queue: &Arc<Queue>) {
             None => submit::submit(queue, spec, account),
         }
     });
-    handlers.add(queue, |queue, GetRoom, _| Ok(reports::own(queue)));
+    handlers.add(queue, |queue, GetRoom { is_filling }, envelope| {
+        // The planner tells this node itself, because it may have too many jobs here.
+        if envelope.from != queue.node.own() {
+            reports::note_filling(queue, envelope.from, is_filling);
+        }
+        Ok(reports::own(queue))
+    });
     handlers.add(queue, |queue, GetQueues, _| Ok(rows(queue)));
     handlers.add(queue, |queue, FindJob { job }, _| Ok(find(queue, job)));
     handlers.add(queue, |queue, request: ListKept, _| Ok(list(queue, &request)));

@@ -26,6 +26,8 @@ pub struct Program {
     pub bytes: u64,
     /// Whether it is pinned.
     pub pinned: bool,
+    /// Whether it is from a queue that has further jobs.
+    pub queued: bool,
     /// Whether it is a program for exec placement.
     pub listed: bool,
     /// The nodes whose CPU does not suit it, as one bit each.
@@ -52,6 +54,7 @@ impl Program {
             loading_requests: 0.0,
             bytes: 1 << 20,
             pinned: false,
+            queued: false,
             listed: false,
             barred: 0,
             needs_parent: false,
@@ -153,6 +156,7 @@ impl Task {
             home: self.home,
             user: self.program.user,
             pinned: self.program.pinned,
+            is_queued: self.program.queued,
             barred: self.program.barred,
             has_remote_descendants: self.remote_descendants > 0,
             threads: 1,

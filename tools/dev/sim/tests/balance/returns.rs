@@ -18,6 +18,21 @@ fn guests_return_when_their_home_has_room() {
 }
 
 #[test]
+fn a_guest_from_a_busy_queue_leaves_free_cpus_to_it_but_returns_for_its_files() {
+    with_both_costs(2, |cluster| {
+        let (guest, queued) =
+            (displace(cluster, ENDLESS, 60.0), Program { queued: true, ..ENDLESS });
+        cluster.run_for(50.0);
+        cluster.exec(guest, queued);
+        cluster.run_for(100.0);
+        assert_eq!(causes(cluster), [Cause::Cpu]);
+        cluster.exec(guest, Program { io_calls: 2e4, home_requests: 2e4, ..queued });
+        cluster.run_for(30.0);
+        assert_eq!(causes(cluster), [Cause::Cpu, Cause::Files]);
+    });
+}
+
+#[test]
 fn a_process_that_writes_all_the_time_stays_at_home() {
     with_both_costs(2, |cluster| {
         let writers = start(cluster, 0, 4, Program { io_calls: 9000.0, ..ENDLESS });
