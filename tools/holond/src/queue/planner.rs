@@ -73,10 +73,10 @@ impl Planner {
         }
     }
 
-    /// Jobs that start as fast as they are submitted never wait, but more of them are coming.
-    fn is_filling(&self, queue: &Queue) -> bool {
-        self.chosen.is_some_and(|at| at.elapsed() < WATCH_TIME)
-            || queue.tickets().lines.values().any(|it| it.waiting() > 0 && !it.is_resting())
+    /// Whether a job has started lately. Waiting jobs alone do not count, because they may wait for
+    /// memory, or for the balancer to move the surplus of a node to a free CPU.
+    fn is_starting(&self, queue: &Queue) -> bool {
+        self.chosen.is_some_and(|at| at.elapsed() < queue.node.time(WATCH_TIME))
     }
 
     /// Jobs that have piled up at home are left to the balancer.
@@ -88,7 +88,9 @@ impl Planner {
             tickets.started.iter().filter(|it| it.1.node == own && runs(*it.0)).count()
         };
         let fits = self.reports.get(&own).is_some_and(|it| at_home <= it.cpus as usize);
-        reports::note_filling(queue, own, fits && self.is_filling(queue));
+        let is_waiting =
+            queue.tickets().lines.values().any(|it| it.waiting() > 0 && !it.is_resting());
+        reports::note_filling(queue, own, fits && (is_waiting || self.is_starting(queue)));
     }
 
     fn poll(&mut self, queue: &Queue) {
@@ -97,7 +99,7 @@ impl Planner {
         let (mut slots, silent) = (cluster.all_up(), load::silent(cluster));
         slots.retain(|it| *it == own || !silent.contains(it) && !self.silent.contains_key(it));
         self.reports.clear();
-        let request = GetRoom { is_filling: self.is_filling(queue) };
+        let request = GetRoom { is_filling: self.is_starting(queue) };
         for (slot, reply) in cluster.call_each(&slots, &request, QUERY_TIME) {
             match reply {
                 Ok(report) => _ = self.reports.insert(slot, report),
@@ -187,5 +189,18 @@ fn public(reason: Reason) -> WaitReason {
         Reason::Memory => WaitReason::Memory,
         Reason::Measuring => WaitReason::Measuring,
         Reason::Turn => WaitReason::Turn,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_nodes_keep_their_guests_only_shortly_after_a_start() {
+        let queue = crate::daemon::tests::daemon().queue.clone();
+        let is_starting = |chosen| Planner { chosen, ..Planner::default() }.is_starting(&queue);
+        let earlier = Instant::now().checked_sub(queue.node.time(WATCH_TIME));
+        assert_eq!([Some(Instant::now()), earlier, None].map(is_starting), [true, false, false]);
     }
 }
