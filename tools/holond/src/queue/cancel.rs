@@ -91,7 +91,7 @@ fn store(queue: &Queue, tickets: &[Ticket], signal: i32) -> Result<(), ApiError>
         ApiError::new(Code::Partial, "the cancelled jobs may start after a reboot", why)
     })?;
     jobs.into_iter().for_each(|job| queue.cluster.state().jobs.release(job));
-    // Only a file that is gone now may have had the last job number.
+    // The removed files may have been the only record of the last job number.
     table::store::write(&queue.cluster);
     Ok(())
 }
