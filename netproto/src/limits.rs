@@ -113,6 +113,10 @@ pub const RANGES_MAX: usize = 32;
 /// The number of received packets that triggers an immediate acknowledgement.
 pub const ACK_EVERY: u32 = 2;
 
+/// The packets of a request or reply that are neither paced nor acknowledged ahead of the answer.
+/// They hold a page with its headers, and fit into the smallest congestion window.
+pub const EXCHANGE_PACKETS: u32 = 4;
+
 /// The maximum number of pending pongs per peer. In a flood of pings, the oldest go unanswered.
 pub const PENDING_PONGS_MAX: usize = 2;
 

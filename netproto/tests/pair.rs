@@ -40,6 +40,27 @@ fn messages_of_every_length_arrive_whole() {
     assert_eq!(sim.transport(0).counters().tx_fragments_again, 0);
 }
 
+/// A write of one page and its reply, as the node that serves it takes a moment for each.
+#[test]
+fn a_short_exchange_is_not_paced_and_needs_no_separate_acknowledgement() {
+    let mut sim = pair(5);
+    let exchange = |sim: &mut Sim| {
+        let sent = |sim: &mut Sim| [0, 1].map(|node| sim.transport(node).counters().tx_datagrams);
+        let before = sent(sim);
+        let mut at_once = [0; 2];
+        for (from, len) in [(0, 4300), (1, 200)] {
+            assert_eq!(sim.send(from, 1 - from, Class::Control, len), Ok(()));
+            at_once[from] = sent(sim)[from] - before[from];
+            sim.run_until(SECOND, "it has arrived", |sim| sim.oracle.outstanding() == 0);
+            sim.run_for(MS / 5);
+        }
+        let after = sent(sim);
+        (at_once, [0, 1].map(|node| after[node] - before[node]))
+    };
+    let all: Vec<_> = (0..20).map(|_| exchange(&mut sim)).collect();
+    assert!(all[5..].iter().all(|it| *it == ([4, 1], [4, 1])), "{all:?}");
+}
+
 #[test]
 fn an_empty_message_is_a_message() {
     let mut sim = pair(3);

@@ -26,7 +26,7 @@
 //! lost packet are retransmitted under a new packet number.
 //!
 //! The classes share one congestion window, but each counts only its own bytes in flight and those
-//! of higher classes against it. The fault class also bypasses the pacer.
+//! of higher classes against it. The fault class and short exchanges also bypass the pacer.
 
 mod agenda;
 mod byte_ranges;

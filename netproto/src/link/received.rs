@@ -1,7 +1,7 @@
 //! Records received packet numbers, and schedules their acknowledgement.
 
 use super::frame::{Ack, Ranges};
-use crate::limits::ACK_EVERY;
+use crate::limits::{ACK_EVERY, EXCHANGE_PACKETS};
 use crate::time::{Duration, Instant};
 
 /// When the next acknowledgement is due.
@@ -19,11 +19,15 @@ pub(crate) struct ReceivedPackets {
     largest_at: Instant,
     due: Due,
     unacked: u32,
+    /// Whether data has been sent since the last acknowledgement without any. The nodes then take
+    /// turns, and an answer will probably carry the next one.
+    is_exchanging: bool,
 }
 
 impl ReceivedPackets {
     pub(crate) const fn new() -> Self {
-        Self { ranges: Ranges::new(), largest_at: Instant::ZERO, due: Due::Never, unacked: 0 }
+        let (ranges, largest_at) = (Ranges::new(), Instant::ZERO);
+        Self { ranges, largest_at, due: Due::Never, unacked: 0, is_exchanging: false }
     }
 
     fn largest(&self) -> u64 {
@@ -31,7 +35,8 @@ impl ReceivedPackets {
     }
 
     /// Records a packet. The acknowledgement is immediate for a reordered or duplicate packet and
-    /// after `ACK_EVERY` packets, and is delayed otherwise.
+    /// after `ACK_EVERY` packets, or in an exchange after more than `EXCHANGE_PACKETS`. It is
+    /// delayed otherwise.
     pub(crate) fn on_packet(&mut self, now: Instant, ack_delay: Duration, packet: u64) {
         let largest = self.largest();
         let is_next = packet == largest.saturating_add(1);
@@ -40,7 +45,8 @@ impl ReceivedPackets {
             self.largest_at = now;
         }
         self.unacked = self.unacked.saturating_add(1);
-        let is_urgent = !is_next || self.unacked >= ACK_EVERY;
+        let is_stream = !self.is_exchanging || self.unacked > EXCHANGE_PACKETS;
+        let is_urgent = !is_next || is_stream && self.unacked >= ACK_EVERY;
         self.due = match self.due {
             _ if is_urgent => Due::AtOnce,
             Due::Never => Due::At(now.after(ack_delay)),
@@ -107,7 +113,12 @@ impl ReceivedPackets {
     /// Records that the acknowledgement was sent.
     pub(crate) fn on_ack_sent(&mut self) {
         self.due = Due::Never;
-        self.unacked = 0;
+        (self.unacked, self.is_exchanging) = (0, false);
+    }
+
+    /// Records that a packet with data was sent, after any acknowledgement in it.
+    pub(crate) fn on_data_sent(&mut self) {
+        self.is_exchanging = true;
     }
 }
 

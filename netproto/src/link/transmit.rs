@@ -9,7 +9,8 @@ use crate::config::Config;
 use crate::event::Class;
 use crate::id::Incarnation;
 use crate::limits::{
-    FRAGMENT_HEADER_LEN, HEADER_LEN, LINK_HEADER_LEN, MTU_PAYLOAD_MIN, PACKET_FRAMES_MAX,
+    EXCHANGE_PACKETS, FRAGMENT_HEADER_LEN, HEADER_LEN, LINK_HEADER_LEN, MTU_PAYLOAD_MIN,
+    PACKET_FRAMES_MAX,
 };
 use crate::msg::hello::Hello;
 use crate::time::Instant;
@@ -86,12 +87,16 @@ impl<C: SharedBuffer> Link<C> {
         may.then_some(class)
     }
 
-    /// Like [`Self::class_in_window`], but also applies pacing, which faults and probes bypass.
+    /// Like [`Self::class_in_window`], but also applies pacing, which faults and probes bypass. So
+    /// does a short exchange: its window never grows, so pacing would add most of a round trip.
     #[inline]
     fn class_to_send(&self, now: Instant) -> Option<Class> {
         let session = self.session.as_ref()?;
         let class = self.class_in_window()?;
-        let is_free = class == Class::Fault || self.flight.is_probe_pending();
+        let exchange_len = u64::from(self.mtu_payload).saturating_mul(EXCHANGE_PACKETS.into());
+        let is_exchange =
+            class == Class::Control && self.flight.bytes_down_to(Class::Control) < exchange_len;
+        let is_free = class == Class::Fault || is_exchange || self.flight.is_probe_pending();
         let is_open = |at| session.pacer.is_open(at);
         let may = is_free || is_open(now) || is_open(now.after(session.copa.pacing_allowance()));
         may.then_some(class)
@@ -256,7 +261,11 @@ impl<C: SharedBuffer> Link<C> {
                 self.write_fragments(class, &mut frames, (&mut w, &mut segments), cx);
             }
             // Piggyback an acknowledgement that is not due yet, to save a datagram later.
-            write_ack(now, self.session.as_mut()?, &mut w);
+            let session = self.session.as_mut()?;
+            write_ack(now, session, &mut w);
+            if class.is_some() {
+                session.received.on_data_sent();
+            }
             w.len()
         };
         let transmit =
