@@ -90,8 +90,11 @@ int kpi_fill_from(struct kpi_file *file, u64 position, u64 addr, u64 len)
 
 	if (rc)
 		return rc;
-	/* This saves an exception for each page. The read reports any failure. */
-	fault_in_safe_writeable(u64_to_user_ptr(addr), len);
+	/*
+	 * This saves an exception for each page, and visits a huge page only once. It takes no
+	 * references. The read reports any failure.
+	 */
+	get_user_pages_unlocked(addr, len >> PAGE_SHIFT, NULL, FOLL_WRITE);
 	return read_whole(file, position, &to);
 }
 
