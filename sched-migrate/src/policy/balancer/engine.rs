@@ -14,7 +14,7 @@ use super::pace::{Pace, FAST, INTERVAL_MIN, SLOW};
 use super::peers::{Peers, REPLY_TIMEOUT};
 use super::plan::{Departure, Stage, THRASHING};
 use super::process::Process;
-use super::rating::rate;
+use super::rating::{rate, FILE_BOUND};
 use super::siblings::{Group, Siblings};
 use super::units::{self, Unit};
 use super::window::Window;
@@ -368,7 +368,9 @@ impl Balancer {
             Request::Reserve(claim) => {
                 // After a lost reply, the unit must not compete with its own reservation.
                 self.arrivals.release(from, Some(claim.unit));
-                if claim.cause == Cause::Files {
+                // A guest may find room at home before it has waited long enough to be recalled.
+                let is_return = matches!(claim.cause, Cause::Files | Cause::Home);
+                if is_return && claim.history.file_wait >= FILE_BOUND {
                     self.siblings.note_file_bound(now, claim.unit, claim.history);
                 }
                 let node = Some(self.config.node);

@@ -51,6 +51,8 @@ pub struct ProcessSample {
     pub parent: u32,
     /// Equal for those children of its parent that run the same command.
     pub command: u64,
+    /// Equal for the processes that have its place in other runs of its job's command, if any can.
+    pub role: Option<u64>,
     /// The home of its job.
     pub home: NodeId,
     /// The user of its job.

@@ -2,7 +2,8 @@
 //! siblings, or would.
 //!
 //! The workers of one program make the same calls, and may be replaced long before one of them has
-//! a history of its own.
+//! a history of its own. A user also runs the same tests or script again and again, so a
+//! measurement of the waits for files outlasts its job.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -26,13 +27,16 @@ const PAUSE_MAX: Duration = Duration::from_ms(15 * 60 * 1000);
 /// The children of one process that run the same command, including future ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Group {
+    /// This comes first, so that the groups with one role are adjacent.
+    role: Option<u64>,
     parent: ProcessId,
     command: u64,
 }
 
 impl Group {
     pub(super) fn of(process: &ProcessSample) -> Self {
-        Self { parent: ProcessId { pid: process.parent, ..process.id }, command: process.command }
+        let parent = ProcessId { pid: process.parent, ..process.id };
+        Self { role: process.role, parent, command: process.command }
     }
 }
 
@@ -44,7 +48,7 @@ struct Left {
     cost: Duration,
     is_moving: bool,
     is_undone: bool,
-    /// What it has measured on the other node, if it was sent back for its files.
+    /// What it has measured on the other node, if it was file-bound when it asked to return.
     measured: Option<(Instant, History)>,
 }
 
@@ -109,7 +113,7 @@ impl Siblings {
         }
     }
 
-    /// A unit is being sent back because it waits for its home, as its history shows.
+    /// A unit that waits for its home, as its history shows, is being sent back.
     pub(super) fn note_file_bound(&mut self, now: Instant, unit: ProcessId, history: History) {
         let moves = self.0.values_mut().flat_map(|it| &mut it.moves);
         if let Some(left) = moves.filter(|it| it.unit == unit).last() {
@@ -118,13 +122,22 @@ impl Siblings {
     }
 
     /// The measurement that stands for a group, if at least half of its moves have ended so. It is
-    /// the one with the fewest calls, which have been enough to send a member back.
+    /// the one with the fewest calls, which have been enough to send a member back. A group that
+    /// has made no move goes by the latest one that has had its role in another job.
     pub(super) fn measurement(&self, now: Instant, group: Group) -> Option<History> {
-        let moves = &self.0.get(&group)?.moves;
+        let own = self.0.get(&group).filter(|it| !it.moves.is_empty());
+        let moves = &own.or_else(|| self.predecessor(group))?.moves;
         let all = moves.iter().filter_map(|it| it.measured);
         let recent = all.filter(|(at, _)| now.since(*at) < FILE_WAIT_LIFETIME).map(|it| it.1);
         let is_usual = 2 * recent.clone().count() >= moves.len();
         recent.min_by_key(|it| it.io_rate).filter(|_| is_usual)
+    }
+
+    fn predecessor(&self, group: Group) -> Option<&Record> {
+        let first = Group { role: Some(group.role?), parent: ProcessId::default(), command: 0 };
+        let alike = self.0.range(first..).take_while(|(it, _)| it.role == group.role);
+        let others = alike.filter(|(it, _)| it.parent.job != group.parent.job).map(|it| it.1);
+        others.max_by_key(|it| it.moves.back().map(|it| it.at))
     }
 
     /// A system call has forced a unit home. Its group stays if half of its moves were undone, so

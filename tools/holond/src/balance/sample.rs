@@ -2,6 +2,7 @@
 
 use super::cpus::Cpus;
 use crate::cluster::nodes::speed;
+use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::host::meminfo;
 use crate::kernel::Device;
@@ -74,8 +75,9 @@ impl Sampler {
             let id = ProcessId { job: it.job, pid: it.pid };
             let swapped = self.swapped.get(&it.host_pid).copied().unwrap_or_default();
             let state = cluster.state();
-            let (home, uid, is_queued) =
-                state.jobs.get(it.job).map(|it| (it.home, it.account.uid, it.queued.is_some()))?;
+            let job = state.jobs.get(it.job)?;
+            let (home, uid, is_queued) = (job.home, job.account.uid, job.queued.is_some());
+            let role = role_of(it, job);
             let is_filling = state.filling_queues.get(&home).is_some_and(|it| Instant::now() < *it);
             drop(state);
             let is_placed = is_listed(&it.comm, &cluster.node.config.place)
@@ -84,6 +86,7 @@ impl Sampler {
                 id: super::unit(id),
                 parent: it.parent,
                 command: command_of(it),
+                role,
                 home,
                 user: if has_users { uid } else { 0 },
                 pinned: holds.is_pinned(id),
@@ -153,6 +156,13 @@ fn command_of(process: &ProcessLoad) -> u64 {
     let mut hasher = DefaultHasher::new();
     (name_in(&process.comm), group).hash(&mut hasher);
     hasher.finish()
+}
+
+/// The command of a login says nothing about what its user runs.
+fn role_of(process: &ProcessLoad, job: &JobRecord) -> Option<u64> {
+    let mut hasher = DefaultHasher::new();
+    (job.account.uid, &job.command, name_in(&process.comm)).hash(&mut hasher);
+    (!job.is_login).then(|| hasher.finish())
 }
 
 fn name_in(comm: &[u8]) -> &[u8] {

@@ -87,6 +87,24 @@ fn later_workers_do_not_repeat_a_move_that_files_have_undone() {
 }
 
 #[test]
+fn the_next_run_of_a_command_does_not_repeat_a_move_that_files_have_undone() {
+    with_both_costs(2, |cluster| {
+        let mut departures = |role, program| {
+            let (before, runner) = (cluster.totals.moves.len(), cluster.start(0, Program::shell()));
+            for _ in 0..2 {
+                cluster.fork(runner, Program { role: Some(role), work: 20.0, ..program });
+            }
+            cluster.run_for(70.0);
+            cluster.totals.moves[before..].iter().filter(|it| it.from == 0).count()
+        };
+        assert!(departures(1, TESTER) > 0);
+        assert_eq!(departures(1, TESTER), 0);
+        assert!(departures(2, TESTER) > 0, "another command");
+        assert_eq!(departures(1, ENDLESS), 1, "the tests have changed, and only compute");
+    });
+}
+
+#[test]
 fn a_sibling_that_only_computes_leaves_after_a_file_bound_one() {
     with_seeds(Setup::new(2), |cluster| {
         let xargs = cluster.start(0, Program::shell());
