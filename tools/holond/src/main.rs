@@ -77,11 +77,12 @@ impl log::Log for Journal {
             // Messages can contain text from users, which must not be able to forge log lines.
             let line = record.args().to_string().replace(char::is_control, " ");
             let is_read = || std::env::var_os("JOURNAL_STREAM").is_some();
-            let _ = if *self.is_read.get_or_init(is_read) {
-                writeln!(std::io::stderr(), "<{priority}>{line}")
-            } else {
-                writeln!(std::io::stderr(), "holond: {line}")
+            let line = match *self.is_read.get_or_init(is_read) {
+                true => format!("<{priority}>{line}\n"),
+                false => format!("holond: {line}\n"),
             };
+            // Standard error has no buffer, and each write wakes the journal.
+            let _ = std::io::stderr().write_all(line.as_bytes());
         }
     }
 

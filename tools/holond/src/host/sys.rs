@@ -92,6 +92,22 @@ fn thread_count() -> usize {
     std::fs::read_dir("/proc/self/task").map_or(1, Iterator::count)
 }
 
+/// Creates a child that has already exited, and that the caller has to reap. Unlike a fork, this
+/// copies neither memory nor descriptors. The caller must have blocked the signals that it handles,
+/// because the child shares its memory.
+pub(crate) fn exited_child() -> nix::Result<Pid> {
+    extern "C" fn exit_at_once(_: *mut libc::c_void) -> libc::c_int {
+        0
+    }
+    const FLAGS: libc::c_int =
+        libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES | libc::CLONE_FS | libc::SIGCHLD;
+    let mut stack = [0_u128; 256];
+    let top = stack.as_mut_ptr_range().end.cast();
+    // SAFETY: the child touches nothing but this stack, and this thread sleeps until it has exited.
+    let child = unsafe { libc::clone(exit_at_once, top, FLAGS, std::ptr::null_mut()) };
+    Errno::result(child).map(Pid::from_raw)
+}
+
 /// Forks like [`fork_single_threaded`], with a wanted PID in the caller's own pid namespace.
 pub(crate) fn fork_with_pid(pid: i32) -> nix::Result<ForkResult> {
     debug_assert!(thread_count() == 1);
@@ -462,4 +478,18 @@ pub(crate) fn fanotify_mark(
     // SAFETY: the kernel only reads the string, which is static.
     let result = unsafe { libc::fanotify_mark(group, flags, mask, directory, c".".as_ptr()) };
     Errno::result(result).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use nix::sys::wait::{waitpid, WaitStatus};
+    use nix::unistd::{getpgid, setpgid};
+
+    #[test]
+    fn an_exited_child_can_lead_a_group_until_it_is_reaped() {
+        let child = exited_child().expect("a child");
+        assert_eq!(setpgid(child, child).and_then(|()| getpgid(Some(child))), Ok(child));
+        assert_eq!(waitpid(child, None), Ok(WaitStatus::Exited(child, 0)));
+    }
 }

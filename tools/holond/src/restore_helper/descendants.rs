@@ -133,7 +133,7 @@ fn place_root(subject: &Subject, place: Place) -> nix::Result<()> {
 /// Leaves the group of the job's init, which unrelated trees would share, for a new one without a
 /// leader. A child lends the group its ID; it is a member until it is reaped.
 fn join_new_group() -> nix::Result<()> {
-    let ForkResult::Parent { child } = sys::fork_single_threaded()? else { std::process::exit(0) };
+    let child = sys::exited_child()?;
     let joined = setpgid(child, child).and_then(|()| setpgid(Pid::this(), child));
     waitpid(child, None).and(joined)
 }
