@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 
 use crate::bench::guests::{self, SUM};
+use crate::bench::options;
 use crate::bench::report::{median, Bar, Report};
 use crate::bench::turns::{Side, Turns};
 use crate::bench::work::Work;
@@ -19,10 +20,11 @@ pub(in crate::bench) fn batch(cluster: &mut Cluster, report: &mut Report) -> Res
     let line = quote(&format!("seq {STEPS} {} | xargs -P$(nproc) -n1 {SUM}", STEPS + TASKS - 1));
     let (load, sides) = (format!("{TASKS} tasks, four nodes"), [Side::Alone, Side::Job]);
     let (mut alone, mut costs) = (None, Vec::new());
-    let turns = Turns::take(cluster, &load, &sides, |side, _| {
+    let turns = Turns::take(cluster, &load, &sides, |side, round| {
         let measured = guests::timed(cluster, &format!("{} sh -c {line}", side.job()))?;
         match side {
             Side::Alone => alone = Some(measured.work.clone()),
+            _ if round < options::discarded(options::rounds()) => {}
             _ => costs.extend(alone.as_ref().and_then(|it| cost_at_home(it, &measured.work))),
         }
         Ok(measured)

@@ -23,16 +23,14 @@ pub(super) fn of_compilers(
         println!("  {prefix}{work}");
         Ok(work.0.first().context("the instructions were not counted")?.instructions() as f64)
     };
-    let placed = || -> Result<usize> {
-        Ok(cluster.sh(1, "journalctl -u holond -o cat | grep -c '^placed '; true")?.parse()?)
-    };
     let job = format!("clusterctl run -- sh {SCRIPTS}/crowded.sh");
     project.run("rm -f *.o libz.a")?;
     let (alone, idle) = (build("")? - build("")?, build(&job)?);
     project.run("rm -f *.o libz.a")?;
-    let before = placed()?;
+    let since = cluster.events(1)?.into_iter().map(|it| it.time).max().unwrap_or_default();
     let home = build(&job)? - idle;
-    let count = placed()? - before;
+    let events = cluster.events(1)?;
+    let count = events.iter().filter(|it| it.kind == "placed" && it.time > since).count();
     ensure!(count >= COMPILERS, "only {count} of {COMPILERS} compilers were placed");
     report.value("home: M instructions per compiler", home / COMPILERS as f64 / 1e6, Bar::Shown);
     report.value("home: CPUs that one of its own keeps busy", alone / home, Bar::Shown);
