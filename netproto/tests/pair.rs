@@ -61,6 +61,26 @@ fn a_short_exchange_is_not_paced_and_needs_no_separate_acknowledgement() {
     assert!(all[5..].iter().all(|it| *it == ([4, 1], [4, 1])), "{all:?}");
 }
 
+/// The exchanges yield no sample of the round-trip time, so the pacer keeps its low rate.
+#[test]
+fn exchanges_faster_than_the_pacer_do_not_hold_up_other_messages() {
+    let mut sim = pair(6);
+    let deliver = |sim: &mut Sim, from, class, len| {
+        assert_eq!(sim.send(from, 1 - from, class, len), Ok(()));
+        sim.run_until(200 * MS, "it has arrived", |sim| sim.oracle.outstanding() == 0);
+    };
+    sim.net.each_path(|path| path.delay_min_ns = 10 * MS);
+    deliver(&mut sim, 0, Class::Bulk, 20_000);
+    for round in 0..2000 {
+        if round == 3 {
+            sim.net.each_path(|path| path.delay_min_ns = MS / 10);
+        }
+        deliver(&mut sim, 0, Class::Control, 4300);
+        deliver(&mut sim, 1, Class::Control, 200);
+    }
+    deliver(&mut sim, 0, Class::Bulk, 100);
+}
+
 #[test]
 fn an_empty_message_is_a_message() {
     let mut sim = pair(3);

@@ -14,7 +14,7 @@
 //! - A *drain probe* briefly shrinks the window in competitive mode, to test whether this flow is
 //!   filling the queue itself.
 //!
-//! After each acknowledgement, the window is clamped between four packets and `window_max`.
+//! After each acknowledgement, the window is clamped between five packets and `window_max`.
 //!
 //! # Differences from the paper
 //! - Where hosts or the network aggregate packets, rates and queues are measured in aggregates
@@ -30,12 +30,13 @@
 
 use super::filter::{Extremum, WindowedFilter};
 use crate::config::Config;
-use crate::limits::ACK_EVERY;
+use crate::limits::{ACK_EVERY, EXCHANGE_PACKETS};
 use crate::time::{Duration, Instant};
 
 /// The initial window in packets.
 const PACKETS_INITIAL: u64 = 16;
-const PACKETS_MIN: u64 = 4;
+/// The peer may delay its acknowledgement of an exchange, but not that of one more packet.
+const PACKETS_MIN: u64 = EXCHANGE_PACKETS as u64 + 1;
 /// How long a minimum RTT remains valid. It expires because the path may change.
 const MIN_RTT_WINDOW: Duration = Duration::from_ms(10_000);
 /// A window with up to this many unused packets still counts as fully used.

@@ -38,6 +38,11 @@ impl Pacer {
         self.next_at = due.after(spacing);
         self.is_backlogged = is_waited_for;
     }
+
+    /// Lets the next packet be sent by this time at the latest.
+    pub(crate) fn open_by(&mut self, latest: Instant) {
+        self.next_at = self.next_at.min(latest);
+    }
 }
 
 #[cfg(test)]

@@ -293,6 +293,10 @@ impl<C: SharedBuffer> Link<C> {
         if let Some(session) = &mut self.session {
             let spacing = session.copa.spacing(u64::from(bytes));
             session.pacer.on_sent(now, spacing, is_waited_for);
+            // The packets that bypass the pacer count too, and can keep exceeding its rate. Their
+            // debt would then grow without bound, and hold up all others.
+            let debt_max = session.copa.spacing(session.copa.window());
+            session.pacer.open_by(now.after(session.copa.pacing_allowance()).after(debt_max));
             session.recent_packets = session.recent_packets.saturating_add(1);
         }
     }

@@ -51,7 +51,7 @@ fn default_mode_reacts_only_to_heavy_loss() {
     round(&mut copa, 30, 10_000, 40);
     assert!(copa.window() < 2 * before * 8 / 10, "a round with more than an eighth lost");
     copa.on_timeout();
-    assert_eq!(copa.window(), 4 * PACKET);
+    assert_eq!(copa.window(), 5 * PACKET);
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn stays_in_its_bounds_whatever_is_measured() {
         if x % 1009 == 0 {
             copa.on_timeout();
         }
-        assert!((4 * PACKET..=1000 * PACKET).contains(&copa.window()));
+        assert!((5 * PACKET..=1000 * PACKET).contains(&copa.window()));
         let _ = copa.spacing(x);
     }
 }
