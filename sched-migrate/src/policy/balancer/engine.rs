@@ -35,6 +35,8 @@ const TRANSFER_PATIENCE: u64 = 20;
 /// of [`Config::warm_up`]. A guest has lost at least one such unit when it is sent back, so a wrong
 /// guess costs about a tenth of the time.
 const CALM_WARM_UPS: u64 = 7;
+/// The longest stay on another node that a wait for files counts as undoing, in the same units.
+const SHORT_STAY_WARM_UPS: u64 = 10;
 
 /// The settings of a [`Balancer`].
 #[derive(Debug, Clone, Copy)]
@@ -368,9 +370,7 @@ impl Balancer {
             Request::Reserve(claim) => {
                 // After a lost reply, the unit must not compete with its own reservation.
                 self.arrivals.release(from, Some(claim.unit));
-                // A guest may find room at home before it has waited long enough to be recalled.
-                let is_return = matches!(claim.cause, Cause::Files | Cause::Home);
-                if is_return && claim.history.file_wait >= FILE_BOUND {
+                if self.is_undone_by_files(now, claim) {
                     self.siblings.note_file_bound(now, claim.unit, claim.history);
                 }
                 let node = Some(self.config.node);
@@ -380,6 +380,16 @@ impl Balancer {
             }
         };
         Reply { granted, capacity: self.offered() }
+    }
+
+    /// A guest may gain by returning before it has waited long enough to be recalled. After a long
+    /// stay, that says little about its siblings: it may only be writing its results.
+    fn is_undone_by_files(&self, now: Instant, claim: &Claim) -> bool {
+        let short_stay = self.config.warm_up().times(SHORT_STAY_WARM_UPS);
+        claim.cause == Cause::Files
+            || claim.cause == Cause::Home
+                && claim.history.file_wait >= FILE_BOUND
+                && self.siblings.has_just_left(now, claim.unit, short_stay)
     }
 
     /// Takes the reply to the request with this ID, or `None` if the request failed.

@@ -121,6 +121,12 @@ impl Siblings {
         }
     }
 
+    /// Whether a unit has left at most this long ago.
+    pub(super) fn has_just_left(&self, now: Instant, unit: ProcessId, span: Duration) -> bool {
+        let mut moves = self.0.values().flat_map(|it| &it.moves);
+        moves.any(|it| it.unit == unit && now.since(it.at) <= span)
+    }
+
     /// The measurement that stands for a group, if at least half of its moves have ended so. It is
     /// the one with the fewest calls, which have been enough to send a member back. A group that
     /// has made no move goes by the latest one that has had its role in another job.
@@ -130,7 +136,9 @@ impl Siblings {
         let all = moves.iter().filter_map(|it| it.measured);
         let recent = all.filter(|(at, _)| now.since(*at) < FILE_WAIT_LIFETIME).map(|it| it.1);
         let is_usual = 2 * recent.clone().count() >= moves.len();
-        recent.min_by_key(|it| it.io_rate).filter(|_| is_usual)
+        // Without calls that a home can see, nothing would show that this job is different.
+        let can_lapse = |it: &History| own.is_some() || it.io_rate / 2 > 0;
+        recent.min_by_key(|it| it.io_rate).filter(|it| is_usual && can_lapse(it))
     }
 
     fn predecessor(&self, group: Group) -> Option<&Record> {

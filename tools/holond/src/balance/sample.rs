@@ -158,11 +158,11 @@ fn command_of(process: &ProcessLoad) -> u64 {
     hasher.finish()
 }
 
-/// The command of a login says nothing about what its user runs.
+/// A login says nothing about what its user runs, and a command without arguments may be a shell.
 fn role_of(process: &ProcessLoad, job: &JobRecord) -> Option<u64> {
     let mut hasher = DefaultHasher::new();
     (job.account.uid, &job.command, name_in(&process.comm)).hash(&mut hasher);
-    (!job.is_login).then(|| hasher.finish())
+    (!job.is_login && job.command.contains(' ')).then(|| hasher.finish())
 }
 
 fn name_in(comm: &[u8]) -> &[u8] {

@@ -101,6 +101,8 @@ fn the_next_run_of_a_command_does_not_repeat_a_move_that_files_have_undone() {
         assert_eq!(departures(1, TESTER), 0);
         assert!(departures(2, TESTER) > 0, "another command");
         assert_eq!(departures(1, ENDLESS), 1, "the tests have changed, and only compute");
+        assert!(departures(3, Program { io_calls: 0.0, ..TESTER }) > 0);
+        assert_eq!(departures(3, ENDLESS), 1, "no call would show the difference");
     });
 }
 
