@@ -2,8 +2,8 @@
 
 use anyhow::{ensure, Context, Result};
 
-use super::nfs;
 use super::report::{median, Bar, Report};
+use super::{guests, nfs};
 use crate::support::cluster::{as_user, Cluster, PROGRAMS, SOON};
 
 /// The rounds of single calls, of which the first is discarded.
@@ -22,8 +22,8 @@ const CALLS: [(&str, Bar); 6] = [
 
 /// Single calls.
 pub(super) fn calls(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
-    let nfs = calls_over_nfs(cluster)?;
-    let [home, tree] = calls_in_a_job(cluster)?;
+    let cluster = &*cluster;
+    let [home, tree, nfs] = nfs::with_mount(cluster, &[2], || take_turns(cluster))?;
     println!("{:22} {:>10} {:>10} {:>10}", "us", "at home", "holonfs", "NFS");
     for (place, (name, bar)) in CALLS.into_iter().enumerate() {
         let of = |side: &Vec<f64>| side.chunks(CALLS.len()).map(|all| all[place] / 1e3).collect();
@@ -35,40 +35,47 @@ pub(super) fn calls(cluster: &mut Cluster, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// All rounds of an ordinary process on node2, in a directory of node1 that is mounted over NFS.
-fn calls_over_nfs(cluster: &Cluster) -> Result<Vec<f64>> {
-    cluster.sh(1, &as_user("rm -rf nfs-calls && mkdir nfs-calls"))?;
-    let dir = format!("{}/home/user/nfs-calls", nfs::MOUNT);
-    let line = as_user(&format!("cd {dir} && seq {ROUNDS} | {PROGRAMS}/filecalls | tail -n +2"));
-    figures(&nfs::with_mount(cluster, &[2], || cluster.sh(2, &line))?)
-}
+/// The named pipes of a `filecalls` are in this directory of the ordinary user, on this node.
+type Pipes = (usize, &'static str);
 
-/// Parses the output of all rounds, and leaves out the first.
-fn figures(output: &str) -> Result<Vec<f64>> {
-    let words = output.split_whitespace();
-    ensure!(words.clone().count() == ROUNDS * CALLS.len(), "filecalls printed: {output}");
-    words
-        .skip(CALLS.len())
-        .map(|word| word.parse().with_context(|| format!("filecalls printed {word}")))
-        .collect()
-}
-
-/// All rounds of one process at home, and again after it has moved to node2.
-fn calls_in_a_job(cluster: &Cluster) -> Result<[Vec<f64>; 2]> {
-    cluster.sh(1, &as_user("rm -rf calls && mkdir calls && mkfifo calls/in calls/out"))?;
-    let job = format!("-- sh -c 'cd calls && exec {PROGRAMS}/filecalls <>in 1<>out'");
-    let job = cluster.run(1, &job)?;
-    cluster.sh(1, "timeout 300 head -n 1 /home/user/calls/out")?;
-    let rounds = || -> Result<Vec<f64>> {
-        let line =
-            format!("cd /home/user/calls; seq {ROUNDS} >in; timeout 300 head -n {ROUNDS} out");
-        figures(&cluster.sh(1, &line)?)
+/// The rounds of a job at home, of one that has moved to node2, and of an ordinary process on node2
+/// in a directory of node1 that is mounted over NFS.
+fn take_turns(cluster: &Cluster) -> Result<[Vec<f64>; 3]> {
+    const SIDES: [Pipes; 3] = [(1, "calls-home"), (1, "calls-moved"), (2, "calls-nfs")];
+    let [home, moved, over_nfs] = SIDES;
+    for (node, dir) in SIDES.into_iter().chain([(1, over_nfs.1)]) {
+        cluster
+            .sh(node, &as_user(&format!("rm -rf {dir}; mkdir {dir}; mkfifo {dir}/{{in,out}}")))?;
+    }
+    let start = |pipes: Pipes| {
+        let line = format!("cd {} && exec {PROGRAMS}/filecalls <>in 1<>out", pipes.1);
+        let job = cluster.run(1, &format!("-- sh -c '{line}'"))?;
+        answer(cluster, pipes, "true").map(|_| job)
     };
-    let home = rounds()?;
-    cluster.migrate(&cluster.find(1, job, "filecalls")?, 2)?;
-    let moved = rounds()?;
-    cluster.sh(1, &format!("clusterctl job kill {job}"))?;
-    cluster.ended(1, job, SOON).map(|()| [home, moved])
+    let jobs = [start(home)?, start(moved)?];
+    cluster.migrate(&cluster.find(1, jobs[1], "filecalls")?, 2)?;
+    let (dir, input) = (over_nfs.1, format!("for _ in $(seq {ROUNDS}); do cat in; done"));
+    let program = format!("cd {}/home/user/{dir} && {PROGRAMS}/filecalls", nfs::MOUNT);
+    let process = cluster.begin(2, &as_user(&format!("cd {dir}; {input} | ({program}) 1<>out")))?;
+    answer(cluster, over_nfs, "true")?;
+    let mut all: [Vec<f64>; 3] = Default::default();
+    for round in 0..ROUNDS {
+        for (pipes, figures) in SIDES.into_iter().zip(&mut all) {
+            let line = answer(cluster, pipes, "echo >in")?;
+            let parsed = line.split_whitespace().map(str::parse).collect::<Result<Vec<f64>, _>>();
+            let parsed = parsed.ok().filter(|it| it.len() == CALLS.len());
+            let parsed = parsed.with_context(|| format!("filecalls printed: {line}"))?;
+            figures.extend(parsed.into_iter().filter(|_| round > 0));
+        }
+    }
+    process.finish()?;
+    jobs.into_iter().try_for_each(|job| guests::end_job(cluster, job)).map(|()| all)
+}
+
+/// Runs a command beside the pipes, and returns the next line of the program's output.
+fn answer(cluster: &Cluster, (node, dir): Pipes, command: &str) -> Result<String> {
+    let read = "timeout 300 head -n 1 <&3";
+    cluster.sh(node, &format!("cd /home/user/{dir} && exec 3<>out && {command} && {read}"))
 }
 
 /// A program at home while another node has copies of very many files, and while it has none.
