@@ -24,7 +24,9 @@ pub(in crate::bench) fn run(cluster: &mut Cluster, report: &mut Report) -> Resul
         match load(cluster) {
             Ok(line) => {
                 let sides = [Side::Balanced, Side::Unbalanced];
-                let turns = Turns::take(cluster, name, &sides, |side, _| {
+                let turns = Turns::take(cluster, name, &sides, |side, round| {
+                    // A command that is repeated would profit from the last round's measurements.
+                    let line = format!("{line} # {round}");
                     guests::timed(cluster, &format!("{} sh -c {}", side.job(), quote(&line)))
                 });
                 turns.compare(report, Side::Unbalanced, Bar::AtMost(1.1));
