@@ -36,6 +36,14 @@ def stopping(shell: Shell) -> None:
 def blocked_output(shell: Shell) -> None:
     """Ctrl-Z gives a prompt even if nothing reads the relayed output, as with a pager."""
     shell.start("clusterctl run --on node2 --cwd / -- yes | sleep 9208", "yes")
+    # Once all buffers on the way are full, the report of the stop cannot reach the client either.
+    states: list[str] = []
+
+    def stays_asleep() -> bool:
+        states.append(rows("yes")[0]["state"])
+        return states[-5:] == ["sleeping"] * 5
+
+    eventually("the output to be blocked", stays_asleep)
     shell.run(CTRL_Z, "Stopped")
     await_state("yes", "stopped")
     shell.start("fg", "yes")

@@ -22,8 +22,11 @@ const WAKE_PAUSE: Duration = Duration::from_millis(50);
 pub(super) struct Stops {
     /// What the job's init has last reported.
     actual: Mutex<Option<i32>>,
-    /// What the client believes. The lock orders the messages.
+    /// What the client believes, or will once it has read its messages.
     told: Mutex<Option<i32>>,
+    /// Orders those messages. One can wait behind output that nobody reads, which must not keep the
+    /// client from continuing the command.
+    telling: Mutex<()>,
 }
 
 impl Session {
@@ -49,9 +52,13 @@ impl Session {
     }
 
     fn tell_stop(&self, jobs: &Arc<Jobs>) {
-        let mut told = self.stops.told.lock();
-        let actual = *self.stops.actual.lock();
-        let news = match (std::mem::replace(&mut *told, actual), actual) {
+        let _turn = self.stops.telling.lock();
+        let (told, actual) = {
+            let mut told = self.stops.told.lock();
+            let actual = *self.stops.actual.lock();
+            (std::mem::replace(&mut *told, actual), actual)
+        };
+        let news = match (told, actual) {
             (None, Some(signal)) => SessionOutput::Stopped { signal },
             (Some(_), None) => SessionOutput::Continued,
             _ => return,
