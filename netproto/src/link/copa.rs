@@ -36,7 +36,8 @@ use crate::time::{Duration, Instant};
 /// The initial window in packets.
 const PACKETS_INITIAL: u64 = 16;
 /// The peer may delay its acknowledgement of an exchange, but not that of one more packet.
-const PACKETS_MIN: u64 = EXCHANGE_PACKETS as u64 + 1;
+const PACKETS_MIN: u64 = 5;
+const _: () = assert!(EXCHANGE_PACKETS == 4, "PACKETS_MIN has to be one more");
 /// How long a minimum RTT remains valid. It expires because the path may change.
 const MIN_RTT_WINDOW: Duration = Duration::from_ms(10_000);
 /// A window with up to this many unused packets still counts as fully used.
