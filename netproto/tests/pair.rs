@@ -40,7 +40,7 @@ fn messages_of_every_length_arrive_whole() {
     assert_eq!(sim.transport(0).counters().tx_fragments_again, 0);
 }
 
-/// A write of one page and its reply, as the node that serves it takes a moment for each.
+/// Each exchange is a write of one page and its reply. Both nodes take a moment to answer.
 #[test]
 fn a_short_exchange_is_not_paced_and_needs_no_separate_acknowledgement() {
     let mut sim = pair(5);

@@ -19,8 +19,8 @@ pub(crate) struct ReceivedPackets {
     largest_at: Instant,
     due: Due,
     unacked: u32,
-    /// Whether data has been sent since the last acknowledgement without any. The nodes then take
-    /// turns, and an answer will probably carry the next one.
+    /// Whether this node has sent data with or after its last acknowledgement. It is then probably
+    /// answering requests or making them, so its next packet can carry the next acknowledgement.
     is_exchanging: bool,
 }
 

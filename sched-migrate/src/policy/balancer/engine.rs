@@ -35,7 +35,7 @@ const TRANSFER_PATIENCE: u64 = 20;
 /// of [`Config::warm_up`]. A guest has lost at least one such unit when it is sent back, so a wrong
 /// guess costs about a tenth of the time.
 const CALM_WARM_UPS: u64 = 7;
-/// The longest stay on another node that a wait for files counts as undoing, in the same units.
+/// A file-bound guest that asks to return within this many warm-ups counts as a failed move.
 const SHORT_STAY_WARM_UPS: u64 = 10;
 
 /// The settings of a [`Balancer`].

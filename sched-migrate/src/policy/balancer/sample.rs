@@ -51,7 +51,8 @@ pub struct ProcessSample {
     pub parent: u32,
     /// Equal for those children of its parent that run the same command.
     pub command: u64,
-    /// Equal for the processes that have its place in other runs of its job's command, if any can.
+    /// Identifies its name together with its job's user and command line, so that a later job can
+    /// use its measurements. `None` if that command says nothing about what the job runs.
     pub role: Option<u64>,
     /// The home of its job.
     pub home: NodeId,
