@@ -93,8 +93,7 @@ fn thread_count() -> usize {
 }
 
 /// Creates a child that has already exited, and that the caller has to reap. Unlike a fork, this
-/// copies neither memory nor descriptors. The caller must have blocked the signals that it handles,
-/// because the child shares its memory.
+/// copies neither memory nor descriptors.
 pub(crate) fn exited_child() -> nix::Result<Pid> {
     extern "C" fn exit_at_once(_: *mut libc::c_void) -> libc::c_int {
         0
@@ -103,9 +102,11 @@ pub(crate) fn exited_child() -> nix::Result<Pid> {
         libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES | libc::CLONE_FS | libc::SIGCHLD;
     let mut stack = [0_u128; 256];
     let top = stack.as_mut_ptr_range().end.cast();
-    // SAFETY: the child touches nothing but this stack, and this thread sleeps until it has exited.
-    let child = unsafe { libc::clone(exit_at_once, top, FLAGS, std::ptr::null_mut()) };
-    Errno::result(child).map(Pid::from_raw)
+    let mask = swap_signal_mask(u64::MAX)?;
+    // SAFETY: the child runs no signal handler and touches nothing but this stack, and this thread
+    // sleeps until it has exited.
+    let child = Errno::result(unsafe { libc::clone(exit_at_once, top, FLAGS, std::ptr::null_mut()) });
+    block_signals(mask).and(child).map(Pid::from_raw)
 }
 
 /// Forks like [`fork_single_threaded`], with a wanted PID in the caller's own pid namespace.
@@ -314,18 +315,24 @@ pub(crate) fn ignore_signal(signal: i32) -> nix::Result<()> {
 
 /// Blocks exactly these signals, bit 0 being signal 1; real-time ones too, which nix does not know.
 pub(crate) fn block_signals(mask: u64) -> nix::Result<()> {
-    // SAFETY: the kernel's signal set has 8 bytes, and lives over the call; the old one is not
-    // asked for. Signals that can't be blocked are left out by the kernel.
+    swap_signal_mask(mask).map(drop)
+}
+
+/// Does what [`block_signals`] does, and returns the previous mask.
+fn swap_signal_mask(mask: u64) -> nix::Result<u64> {
+    let mut previous = 0_u64;
+    // SAFETY: the kernel's signal set has 8 bytes, and both live over the call. Signals that can't
+    // be blocked are left out by the kernel.
     let result = unsafe {
         libc::syscall(
             libc::SYS_rt_sigprocmask,
             libc::SIG_SETMASK,
             &raw const mask,
-            std::ptr::null::<u64>(),
+            &raw mut previous,
             size_of::<u64>(),
         )
     };
-    Errno::result(result).map(drop)
+    Errno::result(result).map(|_| previous)
 }
 
 /// An ioctl whose argument is a record of the device's ABI.
@@ -488,7 +495,11 @@ mod tests {
 
     #[test]
     fn an_exited_child_can_lead_a_group_until_it_is_reaped() {
+        // The C library reserves the signals 32 and 33, and its own calls would unblock them.
+        const MASK: u64 = 0b11 << 31;
+        let mask = swap_signal_mask(MASK).expect("blocked");
         let child = exited_child().expect("a child");
+        assert_eq!(swap_signal_mask(mask), Ok(MASK));
         assert_eq!(setpgid(child, child).and_then(|()| getpgid(Some(child))), Ok(child));
         assert_eq!(waitpid(child, None), Ok(WaitStatus::Exited(child, 0)));
     }
