@@ -36,7 +36,7 @@ impl Node {
             id: id(pid),
             parent: 0,
             command: 0,
-            role: None,
+            purpose: None,
             home: node,
             user: 0,
             pinned: false,

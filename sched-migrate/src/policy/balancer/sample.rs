@@ -53,7 +53,7 @@ pub struct ProcessSample {
     pub command: u64,
     /// Identifies its name together with its job's user and command line, so that a later job can
     /// use its measurements. `None` if that command says nothing about what the job runs.
-    pub role: Option<u64>,
+    pub purpose: Option<u64>,
     /// The home of its job.
     pub home: NodeId,
     /// The user of its job.

@@ -27,8 +27,8 @@ const PAUSE_MAX: Duration = Duration::from_ms(15 * 60 * 1000);
 /// The children of one process that run the same command, including future ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Group {
-    /// This comes first, so that the groups with one role are adjacent.
-    role: Option<u64>,
+    /// This comes first, so that the groups with one purpose are adjacent.
+    purpose: Option<u64>,
     parent: ProcessId,
     command: u64,
 }
@@ -36,7 +36,7 @@ pub(super) struct Group {
 impl Group {
     pub(super) fn of(process: &ProcessSample) -> Self {
         let parent = ProcessId { pid: process.parent, ..process.id };
-        Self { role: process.role, parent, command: process.command }
+        Self { purpose: process.purpose, parent, command: process.command }
     }
 }
 
@@ -129,7 +129,7 @@ impl Siblings {
 
     /// The measurement that stands for a group, if at least half of its moves have ended so. It is
     /// the one with the fewest calls, which have been enough to send a member back. A group that
-    /// has made no move goes by the latest one that has had its role in another job.
+    /// has made no move goes by the latest one that has had its purpose in another job.
     pub(super) fn measurement(&self, now: Instant, group: Group) -> Option<History> {
         let own = self.0.get(&group).filter(|it| !it.moves.is_empty());
         let moves = &own.or_else(|| self.predecessor(group))?.moves;
@@ -142,8 +142,9 @@ impl Siblings {
     }
 
     fn predecessor(&self, group: Group) -> Option<&Record> {
-        let first = Group { role: Some(group.role?), parent: ProcessId::default(), command: 0 };
-        let alike = self.0.range(first..).take_while(|(it, _)| it.role == group.role);
+        let first =
+            Group { purpose: Some(group.purpose?), parent: ProcessId::default(), command: 0 };
+        let alike = self.0.range(first..).take_while(|(it, _)| it.purpose == group.purpose);
         let others = alike.filter(|(it, _)| it.parent.job != group.parent.job).map(|it| it.1);
         others.max_by_key(|it| it.moves.back().map(|it| it.at))
     }

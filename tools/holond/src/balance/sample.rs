@@ -70,6 +70,7 @@ impl Sampler {
         let scattered = ancestors_of_surrogates(&all);
         let running = all.iter().filter(|it| it.role == 0 && it.pid > 1);
         let (cpus, mut barred) = (Cpus::of(cluster), HashMap::<u32, u64>::new());
+        let mut purposes = HashMap::<u32, Option<u64>>::new();
         let has_users = all_know_users(cluster);
         let processes = running.filter_map(|it| {
             let id = ProcessId { job: it.job, pid: it.pid };
@@ -77,7 +78,7 @@ impl Sampler {
             let state = cluster.state();
             let job = state.jobs.get(it.job)?;
             let (home, uid, is_queued) = (job.home, job.account.uid, job.queued.is_some());
-            let role = role_of(it, job);
+            let job_purpose = *purposes.entry(it.job).or_insert_with(|| purpose_of(job));
             let is_filling = state.filling_queues.get(&home).is_some_and(|it| Instant::now() < *it);
             drop(state);
             let is_placed = is_listed(&it.comm, &cluster.node.config.place)
@@ -86,7 +87,7 @@ impl Sampler {
                 id: super::unit(id),
                 parent: it.parent,
                 command: command_of(it),
-                role,
+                purpose: job_purpose.map(|job| hash_of((job, name_in(&it.comm)))),
                 home,
                 user: if has_users { uid } else { 0 },
                 pinned: holds.is_pinned(id),
@@ -144,25 +145,25 @@ fn swapped(cluster: &Cluster, device: &Device) -> nix::Result<HashMap<u32, Swapp
 
 /// Only spares the balancer hopeless attempts: the target's module has the last word.
 fn compatibility() -> u64 {
-    let mut hasher = DefaultHasher::new();
-    nix::sys::utsname::uname().ok().as_ref().map(|it| it.release()).hash(&mut hasher);
-    hasher.finish()
+    hash_of(nix::sys::utsname::uname().ok().as_ref().map(|it| it.release()))
 }
 
 /// The commands of an interactive shell are unrelated even if they have one name, such as `python`,
 /// but each has its own process group.
 fn command_of(process: &ProcessLoad) -> u64 {
     let group = getpgid(Some(Pid::from_raw(process.host_pid.cast_signed()))).ok();
-    let mut hasher = DefaultHasher::new();
-    (name_in(&process.comm), group).hash(&mut hasher);
-    hasher.finish()
+    hash_of((name_in(&process.comm), group))
 }
 
 /// A login says nothing about what its user runs, and a command without arguments may be a shell.
-fn role_of(process: &ProcessLoad, job: &JobRecord) -> Option<u64> {
+fn purpose_of(job: &JobRecord) -> Option<u64> {
+    (!job.is_login && job.command.contains(' ')).then(|| hash_of((job.account.uid, &job.command)))
+}
+
+fn hash_of(value: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (job.account.uid, &job.command, name_in(&process.comm)).hash(&mut hasher);
-    (!job.is_login && job.command.contains(' ')).then(|| hasher.finish())
+    value.hash(&mut hasher);
+    hasher.finish()
 }
 
 fn name_in(comm: &[u8]) -> &[u8] {

@@ -105,7 +105,8 @@ pub(crate) fn exited_child() -> nix::Result<Pid> {
     let mask = swap_signal_mask(u64::MAX)?;
     // SAFETY: the child runs no signal handler and touches nothing but this stack, and this thread
     // sleeps until it has exited.
-    let child = Errno::result(unsafe { libc::clone(exit_at_once, top, FLAGS, std::ptr::null_mut()) });
+    let child =
+        Errno::result(unsafe { libc::clone(exit_at_once, top, FLAGS, std::ptr::null_mut()) });
     block_signals(mask).and(child).map(Pid::from_raw)
 }
 

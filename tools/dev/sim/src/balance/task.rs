@@ -9,7 +9,7 @@ pub struct Program {
     /// Tells different programs apart.
     pub name: u64,
     /// Equal in the jobs that repeat one command.
-    pub role: Option<u64>,
+    pub purpose: Option<u64>,
     /// Who runs it.
     pub user: UserId,
     /// The CPU time that it needs at speed 1.
@@ -47,7 +47,7 @@ impl Program {
     pub const fn computing(work: f64) -> Self {
         Self {
             name: 0,
-            role: None,
+            purpose: None,
             user: 0,
             work,
             sleeps: false,
@@ -156,7 +156,7 @@ impl Task {
             id: self.id,
             parent: self.parent,
             command: self.program.name,
-            role: self.program.role,
+            purpose: self.program.purpose,
             home: self.home,
             user: self.program.user,
             pinned: self.program.pinned,

@@ -89,10 +89,10 @@ fn later_workers_do_not_repeat_a_move_that_files_have_undone() {
 #[test]
 fn the_next_run_of_a_command_does_not_repeat_a_move_that_files_have_undone() {
     with_both_costs(2, |cluster| {
-        let mut departures = |role, program| {
+        let mut departures = |purpose, program| {
             let (before, runner) = (cluster.totals.moves.len(), cluster.start(0, Program::shell()));
             for _ in 0..2 {
-                cluster.fork(runner, Program { role: Some(role), work: 20.0, ..program });
+                cluster.fork(runner, Program { purpose: Some(purpose), work: 20.0, ..program });
             }
             cluster.run_for(70.0);
             cluster.totals.moves[before..].iter().filter(|it| it.from == 0).count()
