@@ -4,9 +4,11 @@ Usage: ledger.py STEPS [PAUSE_SECONDS [GATE_STEP,... [hurry]]]
 
 Each step depends on the program's memory and on all its files, so the output changes if either is
 rolled back without the other. Before a GATE_STEP it waits for SIGUSR1; an earlier one counts.
-With `hurry`, an earlier signal also ends the pauses.
+With `hurry`, an earlier signal also ends the pauses. If LEDGER_MODULE names a module, each step
+imports that anew, and fails unless it is in the active virtual environment.
 """
 
+import importlib
 import os
 import signal
 import sys
@@ -28,6 +30,13 @@ def create(path: str, content: bytes) -> None:
         file.write(content)
 
 
+def import_anew(name: str) -> None:
+    sys.modules.pop(name, None)
+    path = importlib.import_module(name).__file__ or ""
+    if not path.startswith(os.environ["VIRTUAL_ENV"]):
+        sys.exit(f"{name} comes from {path}")
+
+
 def main(steps: str, pause: str = "0", gate: str = "0", hurry: str = "") -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
     os.mkdir("parts")
@@ -37,6 +46,8 @@ def main(steps: str, pause: str = "0", gate: str = "0", hurry: str = "") -> None
     for step in range(1, int(steps) + 1):
         if str(step) in gate.split(","):
             signal.sigwait([signal.SIGUSR1])
+        if module := os.environ.get("LEDGER_MODULE"):
+            import_anew(module)
         entry = f"{step} {value:08x}\n".encode()
         os.write(journal, entry)
         os.pwrite(table, entry, value % 20_000)

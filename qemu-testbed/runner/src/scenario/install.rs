@@ -58,6 +58,7 @@ guide_commands! {
     "install": JOIN = "clusterctl join TOKEN";
     "install": ADD_USER = "adduser anna holon";
     "install": STATUS = "clusterctl status";
+    "install": SELF_TEST = "clusterctl status --test";
     "install": RUN = "clusterctl run -d -- sleep 1000";
     "install": MIGRATE = "clusterctl migrate 1 --to node2";
     "install": LIST = "clusterctl ps";
@@ -97,7 +98,9 @@ pub(crate) fn and_remove(cluster: &mut Cluster) -> Result<()> {
             on_nodes(&[1], install).and_then(|()| on_nodes(&[2, 3], install))
         }
     })?;
-    step("form the cluster, and move a job", || form(cluster).and_then(|()| try_it(cluster)))?;
+    step("form and test the cluster, and move a job", || {
+        form(cluster).and_then(|()| try_it(cluster))
+    })?;
     step("upgrade the kernel of node3", || {
         with_dkms(cluster, 3, &modules, &upgraded.root.kernel, KERNEL)
     })?;
@@ -168,7 +171,7 @@ fn with_dkms(
     kept
 }
 
-/// The only departure from the guide is that emulated guests get longer timeouts.
+/// The only departure from the README is that emulated guests get more time for a shutdown.
 fn form(cluster: &Cluster) -> Result<()> {
     on_nodes(&[1, 2, 3], |node| {
         // Without a nodes.toml, systemd skips the unit.
@@ -177,13 +180,15 @@ fn form(cluster: &Cluster) -> Result<()> {
         cluster.sh(node, "command -v drbdadm && command -v mkfs.ext4")?;
         cluster.sh(node, CHECK).map(drop)
     })?;
-    let output = cluster.sh(1, &format!("{INIT} --timescale 4"))?;
+    let output = cluster.sh(1, INIT)?;
     // The other nodes get this setting when they join.
-    cluster.sh(1, &format!("sed -i '/^timescale/a shutdown_drain_s = 600' {TOML}"))?;
-    cluster.sh(2, joining::commands(&output)?[0])?;
+    cluster.sh(1, &format!("sed -i '1i shutdown_drain_s = 600' {TOML}"))?;
+    let [second, third] = joining::commands(&output)?;
+    ensure!(second.starts_with(&JOIN.replace("TOKEN", "")), "`{INIT}` has printed {second:?}");
+    cluster.sh(2, second)?;
     let token = cluster.sh(2, CREATE_TOKEN)?;
     cluster.sh(3, &format!("echo {token} | {CHECK_TOKEN}"))?;
-    cluster.sh(3, &JOIN.replace("TOKEN", &token))?;
+    cluster.sh(3, third)?;
     on_nodes(&[1, 2, 3], |node| {
         is_healthy(cluster, node, 3)?;
         cluster.sh(node, &format!("{ADD_USER} && {STATUS} && {CHECK}"))?;
@@ -192,7 +197,9 @@ fn form(cluster: &Cluster) -> Result<()> {
         let peers = cluster.sh(node, "wg show holon0 peers")?;
         ensure!(peers.lines().count() == 2, "WireGuard has these peers: {peers}");
         Ok(())
-    })
+    })?;
+    println!("{}", cluster.sh(1, SELF_TEST)?);
+    Ok(())
 }
 
 /// Runs and moves the first job of the new cluster.
@@ -279,4 +286,14 @@ fn remove(cluster: &Cluster, node: usize) -> Result<()> {
     let left = cluster.sh(node, FIND)?;
     ensure!(left.is_empty(), "these files are left: {left}");
     Ok(())
+}
+
+#[test]
+fn the_readme_has_the_commands_of_the_installation_in_their_order() {
+    let readme = include_str!("../../../../README.md");
+    let (_, rest) = readme.split_once("**Install it**").expect("the README has this paragraph");
+    let block = rest.split("\n\n").nth(1).expect("commands follow");
+    let commands = block.lines().map(|line| line.split('#').next().unwrap_or(line).trim());
+    let expected = ["cargo xtask packages", INSTALL, CHECK, INIT, JOIN, ADD_USER, SELF_TEST];
+    assert_eq!(Vec::from_iter(commands), expected);
 }

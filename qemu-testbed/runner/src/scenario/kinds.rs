@@ -81,6 +81,7 @@ const FEATURES: &[(&str, &[&str])] = &[
     ("clusterctl init", &["join-grow"]),
     ("clusterctl join", &["join-grow"]),
     ("holond check", &["join-grow"]),
+    ("clusterctl status", &["move-trial"]),
     ("adduser", &["trust-callers"]),
     ("cannot move", &["refused-namespaces", "refused-job-control"]),
     ("upgrade", &["upgrade-state"]),

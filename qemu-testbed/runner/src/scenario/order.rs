@@ -13,7 +13,7 @@ use super::{
     swap, tandem_redis, terminal, threads, tree, trust, upgrade, upgrade_state, vfork_refused, via,
     volume, wireguard,
 };
-use crate::build::released::{self, V0_2_0};
+use crate::build::released::{self, PREVIOUS, V0_2_0};
 use crate::support::module::build_selftest;
 use crate::support::scenario::{long, quick, Scenario};
 use crate::support::scripts::play;
@@ -36,6 +36,8 @@ pub(crate) const MIXED: &[Scenario] = &[
     long("move-cpus", moves::cpus::run),
     long("move-cpus-set", moves::cpu_sets::run),
     runtime::listed(long("runtime-cpus-newer", runtime::cpus::towards_newer)),
+    soak::SHORT,
+    soak::LONG,
 ];
 
 /// Scenarios for a cluster in which no node has all features of another.
@@ -68,7 +70,7 @@ const ORDER: &[&[Scenario]] = &[
         quick("move-signals", moves::waits::signals),
         long("move-pipeline", moves::waits::pipeline),
         long("move-refused", moves::refused::run),
-        long("move-trial", moves::trial::run),
+        quick("move-trial", moves::trial::run),
         long("refused-by-target", refused::by_target),
         long("refused-by-state", refused::by_state),
         long("rights-kept", rights::kept),
@@ -224,13 +226,15 @@ const ORDER: &[&[Scenario]] = &[
         long("checkpoint-spread", |cluster| play(cluster, "checkpoint/spread.py")),
     ],
     software::ALL,
-    soak::ALL,
     &[
         quick("upgrade-state", upgrade_state::run),
         quick("upgrade-answers", upgrade::answers::compare).alike(),
         long("upgrade-record-0-2-0", |it| upgrade::answers::make_record(it, V0_2_0))
             .alike()
             .prepared_by(|| released::packages(V0_2_0).map(drop)),
+        long("upgrade-record-0-3-0", |it| upgrade::answers::make_record(it, PREVIOUS))
+            .alike()
+            .prepared_by(upgrade::build_release),
         long("upgrade-mirror", upgrade::mirror::run).alike().prepared_by(upgrade::build_release),
         long("upgrade-release", upgrade::from_release).alike().prepared_by(upgrade::build_release),
         long("upgrade-service", upgrade::with_service)

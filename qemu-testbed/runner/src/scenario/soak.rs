@@ -1,5 +1,5 @@
-//! Builds, a pool, a checkpointed job and PostgreSQL on a mirror run together, while one node after
-//! another is drained, cut off or powered off.
+//! Builds, a pool, queued jobs of two users, a checkpointed job and PostgreSQL on a mirror run
+//! together on unlike CPUs, while one node after another is drained, cut off or powered off.
 //!
 //! Only work with state on a lost node may fail, nothing may run twice, all results must equal
 //! those of an undisturbed run, and nothing may leak.
@@ -19,20 +19,22 @@ use crate::support::postgres::database::{self, Database};
 use crate::support::scenario::{long, Scenario};
 use crate::support::soak::batch::{Batch, End, Program};
 use crate::support::soak::plan::{Fault, Kind, Plan, Round};
+use crate::support::soak::queued::{self, Sweep};
 use crate::support::soak::saved::Saved;
 use crate::support::soak::usage::{Since, Usage};
 use crate::ui::{self, Step};
 
-pub(crate) const ALL: &[Scenario] = &[
-    prepared(long("soak-short", |it| run(it, |db| rounds(db, Duration::ZERO)))),
-    prepared(long("soak", |it| run(it, |db| rounds(db, Duration::from_secs(30 * 60))))),
-];
+pub(crate) const SHORT: Scenario =
+    prepared(long("soak-short", |it| run(it, |db| rounds(db, Duration::ZERO))));
+pub(crate) const LONG: Scenario =
+    prepared(long("soak", |it| run(it, |db| rounds(db, Duration::from_secs(30 * 60)))));
 
 /// The node of the database's clients.
 const CLIENT_NODE: usize = 3;
 
 const BUILDS: &str = "builds";
 const BATCHES: &str = "batches of the pool";
+const QUEUED: &str = "queued jobs";
 const COMPILER_LOST: &str = "builds that have outlasted a lost compiler";
 const WORKER_LOST: &str = "pools that have lost a worker";
 const WORKER_DRAINED: &str = "pools that have outlasted the drain of a worker";
@@ -42,9 +44,10 @@ const JOB_RESTORED: &str = "restores of the checkpointed job";
 const SERVICE_DRAINED: &str = "drains of the service";
 const FAILOVERS: &str = "failovers of the service";
 /// A soak without one of these has missed its purpose. The first round provides for all of them.
-const REQUIRED: [&str; 10] = [
+const REQUIRED: [&str; 11] = [
     BUILDS,
     BATCHES,
+    QUEUED,
     COMPILER_LOST,
     WORKER_LOST,
     WORKER_DRAINED,
@@ -63,7 +66,10 @@ const fn prepared(scenario: Scenario) -> Scenario {
 fn run(cluster: &mut Cluster, play: fn(&mut Database<'_>) -> Result<()>) -> Result<()> {
     let mut before = Vec::new();
     for node in 1..=cluster.len() {
-        cluster.push(node, &place::repo().join("qemu-testbed/scenario/soak"), "/var/tmp")?;
+        for scripts in ["qemu-testbed/scenario/soak", "qemu-testbed/scenario/software"] {
+            cluster.push(node, &place::repo().join(scripts), "/var/tmp")?;
+        }
+        queued::add_colleague(cluster, node)?;
         before.push(Usage::of(cluster, node)?);
     }
     let survivor = Plan::new(cluster.seed()).survivor;
@@ -77,6 +83,7 @@ fn run(cluster: &mut Cluster, play: fn(&mut Database<'_>) -> Result<()>) -> Resu
             leaks.push(format!("{error:#}"));
         }
         cluster.sh(node, "rm -rf /home/user/soak-*")?;
+        queued::remove_colleague(cluster, node)?;
     }
     ensure!(leaks.is_empty(), "{}", leaks.join("\n"));
     is_same_daemon(cluster, survivor, &first_daemon)
@@ -181,6 +188,7 @@ impl<'a, 'b> Soak<'a, 'b> {
         let is_service_hit = service["home"] == format!("node{}", fault.node);
         is_same_daemon(self.db.cluster, fault.node, &self.daemons[fault.node - 1])?;
         let batches = self.start_batches(fault)?;
+        let sweeps = Sweep::start_both(self.db.cluster, fault)?;
 
         let mut counts = Vec::new();
         let mut strike = |db: &mut Database<'_>| {
@@ -218,6 +226,9 @@ impl<'a, 'b> Soak<'a, 'b> {
         self.count(if is_loss { FAILOVERS } else { SERVICE_DRAINED }, is_service_hit);
         self.count(if is_loss { JOB_RESTORED } else { JOB_DRAINED }, is_job_hit);
         self.finish_batches(fault, &batches)?;
+        for sweep in sweeps {
+            self.count(QUEUED, sweep.finish(self.db.cluster, fault)?);
+        }
         checks::consoles(self.db.cluster)
     }
 

@@ -12,9 +12,11 @@ use crate::instance::ready;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::counting;
 use crate::support::postgres::database::{self, Database, Fault};
-use crate::support::released::{has_log, install_new, install_old, is_healthy, take_out, NO_STATE};
+use crate::support::released::{
+    form_old, has_log, install_new, install_old, is_healthy, take_out, NO_STATE,
+};
 use crate::support::writers::{counted, home_of, Writers};
-use crate::support::{samples, soak};
+use crate::support::{joining, samples, soak};
 use crate::ui::Step;
 
 const FINISH: &str = "clusterctl upgrade finish";
@@ -27,11 +29,11 @@ pub(crate) fn build_release() -> Result<()> {
     build::released::packages(build::released::PREVIOUS).map(drop)
 }
 
-/// A job, a checkpointed job and a service of the old release run through the whole upgrade.
-/// Afterwards the second is rolled back, and the log restarts the first. With `--soak`, it also
-/// leaves the samples for a release.
+/// The old release forms a cluster, in which a job, a checkpointed job and a service run through
+/// the whole upgrade. Afterwards the second is rolled back, and the log restarts the first. With
+/// `--soak`, it also leaves the samples for a release.
 pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
-    install_old(cluster, NO_STATE)?;
+    form_old(cluster)?;
     has_log(cluster)?;
     // The writers take part in each drain, so this job only has to leave the last old node.
     let job = cluster.run(cluster.len(), COUNTER)?;
@@ -51,7 +53,12 @@ pub(crate) fn from_release(cluster: &mut Cluster) -> Result<()> {
     }
     writers.finish_job(cluster)?;
     writers.finish_service(cluster)?;
-    survives_power_cut(cluster, job)
+    let encryption = cluster.json(1, "status")?["encryption"].take();
+    ensure!(encryption["mode"] == "wireguard", "the cluster has the encryption {encryption}");
+    cluster.sh(1, "clusterctl token create").context("the cluster can no longer grow")?;
+    // A fresh disk would lack the node's key.
+    survives_power_cut(cluster, job, Cluster::boot)?;
+    joining::restore(cluster)
 }
 
 /// A cluster that began with release 0.1.0 has no log until its administrator asks for one.
@@ -70,7 +77,7 @@ pub(crate) fn without_log(cluster: &mut Cluster) -> Result<()> {
     ensure!(own >= OWN_NUMBERS, "node1 got number {own} without a quorum");
     finish(cluster, job)?;
     let job = cluster.run(1, COUNTER)?;
-    survives_power_cut(cluster, job)
+    survives_power_cut(cluster, job, Cluster::start)
 }
 
 fn fails(cluster: &Cluster, node: usize, line: &str, code: Option<i32>, text: &str) -> Result<()> {
@@ -167,7 +174,11 @@ fn upgrade(cluster: &mut Cluster, node: usize, jobs: &[u32], last: u32) -> Resul
     Ok(last)
 }
 
-fn survives_power_cut(cluster: &mut Cluster, job: u32) -> Result<()> {
+fn survives_power_cut(
+    cluster: &mut Cluster,
+    job: u32,
+    power_on: fn(&mut Cluster, usize) -> Result<()>,
+) -> Result<()> {
     let home = home_of(cluster, job)?;
     cluster.kill(home)?;
     let other = home % cluster.len() + 1;
@@ -176,7 +187,7 @@ fn survives_power_cut(cluster: &mut Cluster, job: u32) -> Result<()> {
         Ok((row["state"] == "running" && row["restarts"] == 1).then_some(()))
     })?;
     cluster.sh(other, &format!("clusterctl job kill {job}"))?;
-    cluster.start(home)?;
+    power_on(cluster, home)?;
     is_healthy(cluster)
 }
 

@@ -3,6 +3,7 @@
 use anyhow::{ensure, Result};
 
 use super::cluster::{eventually, Cluster, SOON};
+use super::joining;
 use crate::build;
 use crate::build::released::{self, Release};
 use crate::image::template;
@@ -22,6 +23,22 @@ pub(crate) fn install_old(cluster: &mut Cluster, prepare: &str) -> Result<()> {
 
 /// Like [`install_old`], for any release.
 pub(crate) fn install(cluster: &mut Cluster, release: Release, prepare: &str) -> Result<()> {
+    set_up(cluster, release, prepare, |cluster| ready::start_daemons(cluster.instance()))
+}
+
+/// Has the previous release form a new cluster with its own `init` and `join`, and so with
+/// WireGuard. [`joining::restore`] undoes that.
+pub(crate) fn form_old(cluster: &mut Cluster) -> Result<()> {
+    joining::unconfigure(cluster)?;
+    set_up(cluster, released::PREVIOUS, NO_STATE, |cluster| joining::form(cluster, false))
+}
+
+fn set_up(
+    cluster: &mut Cluster,
+    release: Release,
+    prepare: &str,
+    start: impl FnOnce(&mut Cluster) -> Result<()>,
+) -> Result<()> {
     let packages = released::packages(release)?;
     let step = Step::start(format!("install release {}", release.name));
     ready::on_all(cluster.instance(), |own, node| {
@@ -30,7 +47,7 @@ pub(crate) fn install(cluster: &mut Cluster, release: Release, prepare: &str) ->
         ssh.sh(prepare)?;
         template::install(&ssh, &packages)
     })?;
-    ready::start_daemons(cluster.instance())?;
+    start(cluster)?;
     let version = cluster.json(1, "node list")?["items"][0]["version"].clone();
     ensure!(version == release.cluster_version, "the old module has version {version}");
     step.done();

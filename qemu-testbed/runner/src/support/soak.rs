@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod plan;
+pub(crate) mod queued;
 pub(crate) mod saved;
 pub(crate) mod usage;
 

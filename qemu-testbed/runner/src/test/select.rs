@@ -19,10 +19,11 @@ pub(super) const SOAK: &[&str] = &[
     "soak",
     "soak-short",
     "upgrade-record-0-2-0",
+    "upgrade-record-0-3-0",
 ];
 
 /// The default on the small kernels: short scenarios that take the locks of each subsystem.
-const LOCKDEP: &[&str] = &[
+pub(super) const LOCKDEP: &[&str] = &[
     "move-signals",
     "move-pattern",
     "kill-mid-move",

@@ -1,6 +1,7 @@
-//! The checkpointed job, which has to come through all faults of a round.
+//! The checkpointed job, which has to come through all faults of a round. It runs in a virtual
+//! environment that only its first home has.
 
-use anyhow::{ensure, Result};
+use anyhow::{ensure, Context, Result};
 use serde_json::Value;
 
 use super::plan::{Fault, Kind};
@@ -9,7 +10,7 @@ use crate::support::ledger::{is_protected, reaches, Ledger};
 
 /// With its pauses, this lasts longer than a round. It does the rest at once when it is finished.
 const STEPS: u32 = 300;
-const PROGRAM: &str = "python3 -S ledger.py";
+const PROGRAM: &str = "python3 ledger.py";
 
 pub(crate) struct Saved {
     ledger: Ledger,
@@ -25,8 +26,12 @@ impl Saved {
     pub(crate) fn start(cluster: &Cluster, origin: usize, round: usize) -> Result<Self> {
         let ledger = Ledger::new(cluster, origin, &format!("soak-ledger{round}"), STEPS)?;
         let options = format!("--checkpoint-every 10s --cwd {}", ledger.directory);
-        let job =
-            cluster.run(origin, &format!("{options} -- {PROGRAM} {STEPS} 3 {STEPS} hurry"))?;
+        let line = format!(
+            "sh /var/tmp/software/install.sh venv && sync -f venv && . venv/bin/activate && \
+             LEDGER_MODULE=six clusterctl run -d {options} -- {PROGRAM} {STEPS} 3 {STEPS} hurry"
+        );
+        let said = cluster.sh(origin, &as_user(&line))?;
+        let job = said.parse().with_context(|| format!("`{line}` has printed {said:?}"))?;
         Ok(Self { ledger, origin, job, restores: 0, row: Value::Null })
     }
 
@@ -70,6 +75,7 @@ impl Saved {
         ensure!(output == ledger.output, "job {job} has printed:\n{output}");
         let row = cluster.json(origin, &format!("job show {job}"))?;
         ensure!(row["restarts"] == restores, "it has lost its home {restores} times: {row}");
-        ledger.has_results(cluster, origin, &ledger.directory)
+        ledger.has_results(cluster, origin, &ledger.directory)?;
+        cluster.sh(origin, &as_user("rm -r venv")).map(drop)
     }
 }
