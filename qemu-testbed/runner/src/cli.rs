@@ -125,6 +125,8 @@ pub(crate) enum Command {
     Link(Link),
     /// Run host checks and scenarios on guests; the last line is "N passed, N failed"
     Test(Test),
+    /// Show which tests of a release have passed, and at which commits
+    Report(Report),
     /// Demonstrate migration, a drain, a node failure and a distributed build on three guests
     Demo(Prepare),
     /// Drain a node of a new cluster and draw what happened as an SVG, for the README
@@ -209,12 +211,16 @@ pub(crate) struct Test {
     pub keep: bool,
     /// Use the running cluster, and reload it if the build has changed; implies --keep. Results
     /// are not recorded
-    #[arg(long, conflicts_with_all = ["all", "shard", "resume", "rerun"])]
+    #[arg(long, conflicts_with_all = ["all", "shard", "resume", "since", "rerun"])]
     pub reuse: bool,
     /// Skip the tests that already have a result for this commit, kernel and seed, and count their
     /// results
     #[arg(long)]
     pub resume: bool,
+    /// Also skip the tests that have passed at COMMIT or a later one, unless they have failed
+    /// since; implies --resume
+    #[arg(long, value_name = "COMMIT")]
+    pub since: Option<String>,
     /// Run tests again even if they have a result; their earlier failures still count
     #[arg(long)]
     pub rerun: bool,
@@ -239,7 +245,7 @@ pub(crate) struct Test {
 impl Test {
     /// Whether the run continues from the recorded results.
     pub(crate) fn resumes(&self) -> bool {
-        self.all || self.resume || self.shard.is_some()
+        self.all || self.resume || self.since.is_some() || self.shard.is_some()
     }
 
     /// The seed of each round.
@@ -252,6 +258,18 @@ impl Test {
     pub(crate) fn clusters(&self) -> u8 {
         self.clusters.unwrap_or(if self.all && !self.keep { 2 } else { 1 })
     }
+}
+
+/// Arguments of `report`.
+#[derive(Debug, Args)]
+#[command(after_help = "The exit status is that of `test`.")]
+pub(crate) struct Report {
+    /// The first commit whose results count
+    #[arg(long, value_name = "COMMIT", default_value = "HEAD")]
+    pub since: String,
+    /// The seed of the full set
+    #[arg(long, default_value_t = 1, value_name = "S")]
+    pub seed: u64,
 }
 
 /// Arguments of `record`.

@@ -8,7 +8,6 @@ mod story;
 mod uses;
 
 use std::path::Path;
-use std::process::ExitCode;
 use std::time::Instant;
 
 use anyhow::Result;
@@ -39,8 +38,8 @@ const USES: &[Use] = &[
     ("No kernel printed a warning, and the module unloads", unloads),
 ];
 
-/// Runs the use cases until one fails, and prints a summary.
-pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
+/// Runs the use cases until one fails, prints a summary, and returns whether all have passed.
+pub(crate) fn run(dir: &Path, consent: Consent) -> Result<bool> {
     let started = Instant::now();
     build::with_template(consent, Some(SIZE.shape()))?;
     let (payload, encryption) = (Payload::LastBuild, Encryption::Plain);
@@ -56,7 +55,7 @@ pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
         Ok(cluster) => cluster,
         Err(error) => {
             println!("\n{}", failure::explain(None, dir, &error));
-            return Ok(ExitCode::FAILURE);
+            return Ok(false);
         }
     };
     println!("\nThree nodes are up after {:.0} s.", started.elapsed().as_secs_f64());
@@ -91,7 +90,7 @@ pub(crate) fn run(dir: &Path, consent: Consent) -> Result<ExitCode> {
     if let Some(cause) = &cause {
         println!("\n{cause}");
     }
-    stopped.map(|()| if cause.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    stopped.map(|()| cause.is_none())
 }
 
 fn unloads(story: &mut Story) -> Result<()> {

@@ -1,6 +1,7 @@
 //! `cargo testbed test`: checks on the host (`checks`, `scripts`) and scenarios on guests
 //! (`guests`), which `ahead` overlaps. `select` chooses them, with `changed`, `repetitions` and
-//! `shards`. `tally` counts the results, and `results` records them per commit.
+//! `shards`. `tally` counts the results, and `results` records them per commit, from which
+//! `report` tells what a release still lacks.
 
 mod ahead;
 mod changed;
@@ -9,6 +10,7 @@ mod configuration;
 mod guests;
 mod lintian;
 mod repetitions;
+pub(crate) mod report;
 mod results;
 mod scripts;
 mod select;
@@ -22,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use ahead::Ahead;
 use anyhow::{bail, ensure, Result};
-use results::Results;
+use results::{Record, Results};
 pub(crate) use select::select;
 use tally::{History, Tally, Verdict};
 
@@ -35,6 +37,8 @@ use crate::{image, ui};
 
 /// The exit status if nothing failed, but some tests have not run yet.
 const INCOMPLETE: u8 = 3;
+/// The name under which `cargo testbed demo` is recorded.
+const DEMO: &str = "demo";
 
 /// Runs the selected tests.
 pub(crate) fn run(dir: &Path, args: &cli::Test, consent: Consent) -> Result<ExitCode> {
@@ -92,6 +96,10 @@ fn tally(args: &cli::Test, names: &[&'static str]) -> Result<Tally> {
         ui::note(format!("results are not recorded, so this run cannot be resumed: {error:#}"));
         None
     });
+    let results = match (results, &args.since) {
+        (Some(results), Some(first)) => Some(results.inheriting(first)?),
+        (results, _) => results,
+    };
     let mut selected = names.to_vec();
     if guests::names().any(|name| names.contains(&name)) {
         selected.extend(guests::IMPLIED);
@@ -99,4 +107,21 @@ fn tally(args: &cli::Test, names: &[&'static str]) -> Result<Tally> {
     let budget = args.budget.or(args.shard.and(Some(shards::BUDGET_MINUTES)));
     let budget = budget.map(|minutes| Duration::from_secs(u64::from(minutes) * 60));
     Tally::new(results, history, &selected, budget)
+}
+
+/// Runs the demo, and records for the report whether it has passed.
+pub(crate) fn record_demo(demo: impl FnOnce() -> Result<bool>) -> Result<ExitCode> {
+    // The demo also runs in a copy of the source that is not a Git checkout.
+    let (results, started) = (Results::of_checkout().ok(), Instant::now());
+    let has_passed = demo()?;
+    let record = Record {
+        name: DEMO.into(),
+        seed: None,
+        passed: has_passed.into(),
+        failures: Vec::from_iter((!has_passed).then(|| "a check has failed".into())),
+        skips: Vec::new(),
+        seconds: started.elapsed().as_secs_f64(),
+    };
+    results.filter(Results::is_current).map_or(Ok(()), |it| it.append(&[record]))?;
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

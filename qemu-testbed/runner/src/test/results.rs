@@ -3,6 +3,7 @@
 //! The file has one JSON object per line and is only ever appended to: a later pass does not erase
 //! an earlier failure.
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -33,30 +34,49 @@ pub(super) struct Record {
     pub seconds: f64,
 }
 
+/// The records of one commit.
+pub(super) struct Past {
+    pub commit: String,
+    pub records: Vec<Record>,
+}
+
+impl Past {
+    pub(super) fn short(&self) -> &str {
+        self.commit.get(..8).unwrap_or(&self.commit)
+    }
+}
+
 /// The result file of one version of the source.
 #[derive(Debug)]
 pub(super) struct Results {
     pub path: PathBuf,
     repo: PathBuf,
     version: String,
+    /// The files of earlier commits whose passes count for this one too, oldest first.
+    inherited: Vec<PathBuf>,
 }
 
 impl Results {
     /// The file for the repository as it is now. Fails if that is not a Git checkout.
     pub(super) fn of_checkout() -> Result<Self> {
-        Self::new(&place::repo(), &place::cache()?.join("results"), image::kernel())
+        Self::new(&place::repo(), &directory()?, image::kernel())
     }
 
     pub(super) fn new(repo: &Path, dir: &Path, kernel: Kernel) -> Result<Self> {
         let version = version(repo)?;
-        let kernel = kernel.word();
         fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
-        // A pass with fewer rounds or fewer checks must not count for a run with more.
-        let slab = if image::has_slab_debug() { "-slab" } else { "" };
-        let soak = if soak::is_on() { "-soak" } else { "" };
-        let kvm = if accelerator::chosen() == Accelerator::Kvm { "-kvm" } else { "" };
-        let path = dir.join(format!("{version}-{kernel}{slab}{soak}{kvm}.jsonl"));
-        Ok(Self { path, repo: repo.to_owned(), version })
+        let variant = (soak::is_on(), accelerator::chosen() == Accelerator::Kvm);
+        let path = dir.join(file_name(&version, kernel, image::has_slab_debug(), variant));
+        Ok(Self { path, repo: repo.to_owned(), version, inherited: Vec::new() })
+    }
+
+    /// Lets the passes of the commits from `first` on count for this version.
+    pub(super) fn inheriting(mut self, first: &str) -> Result<Self> {
+        let name = self.path.file_name().unwrap_or_default().to_string_lossy();
+        let variant = name.strip_prefix(&self.version).unwrap_or_default();
+        let earlier = commits(&self.repo, first)?.into_iter().filter(|it| *it != self.version);
+        self.inherited = earlier.map(|it| self.path.with_file_name(it + variant)).collect();
+        Ok(self)
     }
 
     /// Whether the source is still the version that these results belong to.
@@ -64,18 +84,19 @@ impl Results {
         version(&self.repo).is_ok_and(|now| now == self.version)
     }
 
-    /// All records so far. A damaged line is an error, because it may have been a failure.
+    /// All records of this version, and those of each other test that has passed at its last
+    /// commit. One that has failed there has to run again.
     pub(super) fn read(&self) -> Result<Vec<Record>> {
-        let text = match fs::read_to_string(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-            other => other.with_context(|| format!("read {}", self.path.display()))?,
-        };
-        let parse = |(number, line)| {
-            serde_json::from_str(line).with_context(|| {
-                format!("line {number} of {} is damaged; repair or delete it", self.path.display())
-            })
-        };
-        (1..).zip(text.lines()).map(parse).collect()
+        let mut all = read(&self.path)?;
+        let test = |record: &Record| (record.name.clone(), record.seed);
+        let mut decided = HashSet::<_>::from_iter(all.iter().map(test));
+        for path in self.inherited.iter().rev() {
+            let (passed, failed): (Vec<_>, Vec<_>) =
+                read(path)?.into_iter().partition(|it| it.failures.is_empty());
+            decided.extend(failed.iter().map(test));
+            all.extend(passed.into_iter().filter(|it| decided.insert(test(it))));
+        }
+        Ok(all)
     }
 
     /// Appends records in one write, so that concurrent runs do not mix their lines.
@@ -91,11 +112,66 @@ impl Results {
     }
 }
 
+/// Where the results are kept.
+pub(super) fn directory() -> Result<PathBuf> {
+    Ok(place::cache()?.join("results"))
+}
+
+/// A damaged line is an error, because it may have been a failure.
+fn read(path: &Path) -> Result<Vec<Record>> {
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+        other => other.with_context(|| format!("read {}", path.display()))?,
+    };
+    let parse = |(number, line)| {
+        serde_json::from_str(line).with_context(|| {
+            format!("line {number} of {} is damaged; repair or delete it", path.display())
+        })
+    };
+    (1..).zip(text.lines()).map(parse).collect()
+}
+
+/// The records of each commit from `first` to the checked-out one. Of the runs without slab
+/// debugging, only the demo counts, which never has it.
+pub(super) fn since(repo: &Path, dir: &Path, first: &str, kernel: Kernel) -> Result<Vec<Past>> {
+    let past = |commit: String| {
+        let mut records = Vec::new();
+        for (slab, variant) in [true, false].into_iter().flat_map(|it| VARIANTS.map(|to| (it, to)))
+        {
+            let all = read(&dir.join(file_name(&commit, kernel, slab, variant)))?;
+            records.extend(all.into_iter().filter(|it| slab || it.name == super::DEMO));
+        }
+        Ok(Past { commit, records })
+    };
+    commits(repo, first)?.into_iter().map(past).collect()
+}
+
+/// Whether a run has `--soak`, and whether it has KVM.
+const VARIANTS: [(bool, bool); 4] = [(false, false), (false, true), (true, false), (true, true)];
+
+/// A pass with fewer rounds or fewer checks must not count for a run with more.
+fn file_name(version: &str, kernel: Kernel, slab: bool, (soak, kvm): (bool, bool)) -> String {
+    let words = [(slab, "-slab"), (soak, "-soak"), (kvm, "-kvm")];
+    let words = String::from_iter(words.into_iter().filter_map(|(is, word)| is.then_some(word)));
+    format!("{version}-{}{words}.jsonl", kernel.word())
+}
+
+fn git(repo: &Path, args: &[&str]) -> Result<String> {
+    process::output(Command::new("git").arg("--no-optional-locks").current_dir(repo).args(args))
+}
+
+/// The commits from `first` to the checked-out one, in this order.
+fn commits(repo: &Path, first: &str) -> Result<Vec<String>> {
+    git(repo, &["merge-base", "--is-ancestor", first, "HEAD"])
+        .with_context(|| format!("{first} is not an ancestor of the checked-out commit"))?;
+    let own = git(repo, &["rev-parse", &format!("{first}^{{commit}}")])?;
+    let later = git(repo, &["rev-list", "--reverse", "--ancestry-path", &format!("{first}..")])?;
+    Ok(own.lines().chain(later.lines()).map(str::to_owned).collect())
+}
+
 /// The commit, followed by a digest of the uncommitted changes if there are any.
 fn version(repo: &Path) -> Result<String> {
-    let git = |args: &[&str]| {
-        process::output(Command::new("git").arg("--no-optional-locks").current_dir(repo).args(args))
-    };
+    let git = |args: &[&str]| git(repo, args);
     let commit = git(&["rev-parse", "HEAD"])?.trim().to_owned();
     let diff = git(&["diff", "--no-ext-diff", "--binary", "HEAD"])?;
     let untracked = git(&["ls-files", "-z", "--others", "--exclude-standard"])?;
@@ -145,6 +221,36 @@ pub(super) mod tests {
         paths.sort();
         paths.dedup();
         assert_eq!(paths.len(), 6);
+    }
+
+    pub(in crate::test) fn record(name: &str, passes: bool) -> Record {
+        let (passed, failures) = (passes.into(), Vec::from_iter((!passes).then(String::new)));
+        Record {
+            name: name.into(),
+            seed: Some(1),
+            passed,
+            failures,
+            skips: Vec::new(),
+            seconds: 1.,
+        }
+    }
+
+    #[test]
+    fn a_commit_inherits_only_the_passes_that_are_their_tests_last_result() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let run = |content, runs: &[(&str, bool)]| {
+            let results = Results::new(&commit(&dir, content), dir.path(), Kernel::Stock)?;
+            results.append(&Vec::from_iter(runs.iter().map(|(name, it)| record(name, *it))))?;
+            anyhow::Ok(results)
+        };
+        run("zero", &[("too old", true)])?;
+        let first = run("one", &[("kept", true), ("broken", true), ("fixed", false)])?.version;
+        run("two", &[("broken", false), ("broken", true), ("fixed", true), ("again", true)])?;
+        let last = run("three", &[("again", false)])?.inheriting(&first)?;
+        let expected = [record("again", false), record("fixed", true), record("kept", true)];
+        assert_eq!(last.read()?, expected);
+        assert!(last.inheriting("no-such-commit").is_err());
+        Ok(())
     }
 
     #[test]

@@ -122,7 +122,10 @@ pub(super) fn shard<'a>(number: usize, names: &[&'a str]) -> Result<Vec<&'a str>
 }
 
 /// Records how long those of `names` took that have passed.
-pub(super) fn save_durations(records: &[Record], names: &[&str]) -> Result<()> {
+pub(super) fn save_durations<'a>(
+    records: impl Iterator<Item = &'a Record>,
+    names: &[&str],
+) -> Result<()> {
     let mut known = Durations::load()?;
     for record in records {
         if record.failures.is_empty() && names.contains(&record.name.as_str()) {

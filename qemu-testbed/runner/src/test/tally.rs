@@ -141,9 +141,9 @@ impl Tally {
         })
     }
 
-    /// The results of this run.
-    pub(super) fn records(&self) -> &[Record] {
-        &self.records
+    /// The results of this run, after those from which it has continued.
+    pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
+        self.earlier.iter().chain(&self.records)
     }
 
     pub(super) fn verdict(&self) -> Verdict {
