@@ -184,8 +184,8 @@ pub enum Command {
     },
     /// Keep the load balancer from moving a process and its descendants
     ///
-    /// The pin ends when the process exits, or when it leaves the node because of a drain or a
-    /// system call that needs its home.
+    /// The pin ends when the process exits, or when it leaves the node because of a drain. A
+    /// process that a system call has taken home goes back after a while.
     Pin {
         /// The process, such as 3.17 or sim.17
         #[arg(value_name = "JOB.PID")]
