@@ -36,7 +36,7 @@ pub(crate) fn packages(Release { commit, .. }: Release) -> Result<Vec<PathBuf>> 
     let _lock = place::lock(&name)?;
     let kept = place::cache()?.join(&name);
     if !kept.exists() {
-        let work = place::repo().join("target/released").join(commit);
+        let work = work_directory(commit)?;
         let repo = check_out(commit, &work)?;
         let step = Step::start(format!("build the tools of {commit}"));
         let tools = programs::build(&repo, programs::TOOLS, CARGO_ARGS)?;
@@ -56,6 +56,12 @@ pub(crate) fn packages(Release { commit, .. }: Release) -> Result<Vec<PathBuf>> 
         fs::remove_dir_all(work)?;
     }
     packages::in_folder(&kept)
+}
+
+/// This is outside the repository, because cargo merges the configurations of all directories above
+/// a source, and fails if they disagree on the type of a key.
+fn work_directory(commit: &str) -> Result<PathBuf> {
+    Ok(place::cache()?.join(format!("building-{commit}")))
 }
 
 fn check_out(commit: &str, work: &Path) -> Result<PathBuf> {
@@ -91,6 +97,12 @@ mod tests {
             link_packaging(repo.path())?;
             assert!(contents::debian(repo.path()).is_dir());
         }
+        Ok(())
+    }
+
+    #[test]
+    fn a_release_is_built_without_the_configuration_of_this_checkout() -> Result<()> {
+        assert!(!work_directory(PREVIOUS.commit)?.starts_with(place::repo()));
         Ok(())
     }
 }
