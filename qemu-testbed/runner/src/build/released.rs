@@ -75,8 +75,10 @@ fn check_out(commit: &str, work: &Path) -> Result<PathBuf> {
     Ok(repo)
 }
 
-/// Release 0.2.0 has its packaging in another place than the one in which [`contents`] looks.
+/// Release 0.2.0 has its packaging in another place than the one in which [`contents`] looks, and
+/// neither that nor 0.3.0 has files for the client's package.
 fn link_packaging(repo: &Path) -> Result<()> {
+    fs::create_dir_all(repo.join("tools/clusterctl/pkg/root"))?;
     if !contents::debian(repo).exists() {
         let dev = repo.join("tools/dev");
         fs::create_dir_all(&dev)?;
@@ -103,6 +105,26 @@ mod tests {
     #[test]
     fn a_release_is_built_without_the_configuration_of_this_checkout() -> Result<()> {
         assert!(!work_directory(PREVIOUS.commit)?.starts_with(place::repo()));
+        Ok(())
+    }
+
+    /// CI has no time to build a release, so nothing else notices that its packages need more.
+    #[test]
+    fn each_release_has_the_files_that_are_packed() -> Result<()> {
+        for Release { commit, .. } in [V0_2_0, PREVIOUS] {
+            let mut git = Command::new("git");
+            if process::output(git.current_dir(place::repo()).args(["cat-file", "-e", commit]))
+                .is_err()
+            {
+                holon_simkit::privileges::skip("this checkout lacks the history");
+                return Ok(());
+            }
+            let work = tempfile::tempdir()?;
+            let source = contents::for_guests(&check_out(commit, work.path())?, &[]);
+            for (from, _) in source.files() {
+                assert!(from.exists(), "{}", from.display());
+            }
+        }
         Ok(())
     }
 }
