@@ -11,7 +11,8 @@ use crate::support::ledger::reaches;
 
 const STAGE: &str = "/var/tmp/sample";
 /// Keys stay on the guests, and so do stored checkpoints and copies, which contain their `/etc`.
-const STATE: &str = "log log-stage events.jsonl job-max jobs-whole-since *.json";
+const STATE: &str =
+    "log log-stage events.jsonl job-max jobs-whole-since *.json /etc/holon/nodes.toml";
 const LISTS: [&str; 6] = ["job list", "mem status", "node list", "ps", "status", "version"];
 
 pub(crate) fn collect(cluster: &mut Cluster) -> Result<()> {
@@ -30,8 +31,7 @@ fn state(cluster: &mut Cluster, out: &Path) -> Result<()> {
         format!("clusterctl {words} -o json >{STAGE}/json/{}.json", words.replace(' ', "-"))
     };
     let lists = LISTS.map(print).join(" && ");
-    cluster
-        .sh(1, &format!("mkdir -p {STAGE}/json && cp /etc/holon/nodes.toml {STAGE} && {lists}"))?;
+    cluster.sh(1, &format!("mkdir -p {STAGE}/json && {lists}"))?;
     // A node that is copied before a write of which its peers know would look restored from a
     // backup, so all daemons rest at the same time.
     let (nodes, signal) = (1..=cluster.len(), "systemctl kill --kill-whom=main holond -s");
