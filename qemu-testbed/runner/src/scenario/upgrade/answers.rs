@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use anyhow::{ensure, Context, Result};
 
-use crate::build::released::{Release, V0_2_0};
+use crate::build::released::Release;
 use crate::place;
 use crate::support::answers::{self, Record};
 use crate::support::cluster::Cluster;
@@ -19,15 +19,15 @@ use crate::switch::Faults;
 use crate::ui::Step;
 
 /// The releases that have a record.
-const RELEASES: [Release; 1] = [V0_2_0];
+const RELEASES: [&str; 2] = ["0.2.0", "0.3.0"];
 const SOURCE: &str = "qemu-testbed/scenario/upgrade";
 const SCRIPT: &str = "/var/tmp/answers.sh";
 
-fn kept_path(release: Release) -> PathBuf {
-    place::repo().join(format!("tools/holond/tests/released/answers/{}.txt", release.name))
+fn kept_path(release: &str) -> PathBuf {
+    place::repo().join(format!("tools/holond/tests/released/answers/{release}.txt"))
 }
 
-fn kept(release: Release) -> Result<Record> {
+fn kept(release: &str) -> Result<Record> {
     let path = kept_path(release);
     Ok(Record::parse(&fs::read_to_string(&path).with_context(|| path.display().to_string())?))
 }
@@ -43,7 +43,7 @@ pub(crate) fn compare(cluster: &mut Cluster) -> Result<()> {
     let mut found = Vec::new();
     for release in RELEASES {
         let differences = kept(release)?.differences(&now);
-        found.extend(differences.iter().map(|it| format!("{} {it}", release.name)));
+        found.extend(differences.iter().map(|it| format!("{release} {it}")));
     }
     let accepted = corrections()?;
     let only_in = |one: &[String], other: &[String]| {
@@ -62,8 +62,8 @@ pub(crate) fn make_record(cluster: &mut Cluster, release: Release) -> Result<()>
     let made = ask(cluster, release.name)?;
     (1..OUTSIDER).try_for_each(|node| outsider::revoke(cluster, node))?;
     released::start_over(cluster)?;
-    if kept_path(release).exists() {
-        let differences = kept(release)?.differences(&made).join("\n");
+    if kept_path(release.name).exists() {
+        let differences = kept(release.name)?.differences(&made).join("\n");
         ensure!(differences.is_empty(), "the release has answered differently:\n{differences}");
     }
     Ok(())
@@ -125,10 +125,10 @@ mod tests {
     #[test]
     fn each_release_has_a_record_and_each_correction_a_release() -> Result<()> {
         for release in RELEASES {
-            assert!(kept(release)?.questions().count() > 100, "{}", release.name);
+            assert!(kept(release)?.questions().count() > 100, "{release}");
         }
         for line in corrections()? {
-            assert!(RELEASES.iter().any(|it| line.starts_with(it.name)), "{line}");
+            assert!(RELEASES.iter().any(|it| line.starts_with(it)), "{line}");
         }
         Ok(())
     }
