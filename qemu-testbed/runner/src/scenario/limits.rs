@@ -198,9 +198,26 @@ fn daemon_restarted(cluster: &mut Cluster) -> Result<()> {
     clients.into_iter().try_for_each(|client| client.finish().map(drop))
 }
 
+/// The init reports an exit to a daemon that dies without having read it.
+fn exit_is_unread(cluster: &Cluster) -> Result<()> {
+    cluster.sh(1, &as_user("rm -f unread && mkfifo unread"))?;
+    let job = cluster.run(1, "-- sh -c 'read status <unread; exit $status'")?;
+    cluster.find(1, job, "unread")?;
+    let signal = "systemctl kill --kill-whom=main holond -s";
+    cluster.sh(1, &format!("{signal} STOP && echo 5 >{HOME}/unread && rm {HOME}/unread"))?;
+    // The init sends its report as soon as it has reaped the command.
+    let line = "while pgrep -u user -x sh >/dev/null; do sleep 0.2; done";
+    cluster.sh(1, &format!("timeout 60 sh -c '{line}'"))?;
+    cluster.sh(1, &format!("{signal} KILL && systemctl restart holond"))?;
+    let status = cluster.capture(1, &format!("clusterctl job wait {job} --timeout 1m"))?.status;
+    ensure!(status.code() == Some(5), "job {job} has exited with 5, but `job wait` has {status}");
+    Ok(())
+}
+
 /// Short jobs, while the daemon is started anew again and again: each client ends with its
 /// command's output and status, or says that it can't.
 fn ends_told(cluster: &mut Cluster) -> Result<()> {
+    exit_is_unread(cluster)?;
     let script = "for i in $(seq 24); do \
         out=$(clusterctl run -- sh -c \"sleep 0.$((i % 9)); echo x$i; exit $((i % 7))\" 2>err); \
         rc=$?; [ \"$out $rc\" = \"x$i $((i % 7))\" ] || [ $rc = 125 ] || \

@@ -20,7 +20,7 @@ use nix::sys::signal::{kill, SigSet};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{waitid, Id, WaitPidFlag};
 use nix::unistd::{ForkResult, Pid};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
@@ -33,6 +33,8 @@ const END_TIME: Duration = Duration::from_secs(4);
 
 /// How many signals from proxies are kept while the daemon is not running.
 const UNTOLD_SIGNALS_MAX: usize = 1024;
+/// How many exits of commands are kept for the next daemon.
+const EXITS_MAX: usize = 1024;
 
 /// Opens the device if the module is loaded. This must happen before the job's mounts hide it.
 pub(super) fn open_device() -> Option<Device> {
@@ -71,6 +73,7 @@ pub(super) struct Init {
     signals: SignalFd,
     device: Option<Device>,
     commands: BTreeSet<i32>,
+    exits: VecDeque<(i32, i32)>,
     /// Set while the job's home is moving here.
     arrival: Option<Arrival>,
     /// Whether it arrives to its own files, and not to copies or placeholders.
@@ -106,6 +109,7 @@ impl Init {
             signals: SignalFd::with_flags(&wanted, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?,
             device,
             commands: BTreeSet::new(),
+            exits: VecDeque::new(),
             arrival: config.view.arrival(),
             is_return: matches!(config.view, View::Returned(_)),
             is_sandboxed: config.sandboxed.is_some(),
@@ -224,7 +228,7 @@ impl Init {
             InitRequest::Commands => {
                 let pending = self.pending.iter().map(|(_, pending)| pending.child);
                 let pids = self.commands.iter().copied().chain(pending).collect();
-                Some(InitReply::Commands { pids })
+                Some(InitReply::Commands { pids, exits: self.exits.iter().copied().collect() })
             }
             InitRequest::Restore { image, pid } => {
                 self.proxies.remove(*pid);
@@ -271,11 +275,16 @@ impl Init {
         if kill(Pid::from_raw(pid), None).is_ok() {
             self.commands.insert(pid);
         } else {
-            self.say(
-                0,
-                InitReply::Exited { pid, status: self.early_exit.unwrap_or(libc::SIGKILL) },
-            );
+            self.tell_exit(pid, self.early_exit.unwrap_or(libc::SIGKILL));
         }
+    }
+
+    fn tell_exit(&mut self, pid: i32, status: i32) {
+        if self.exits.len() == EXITS_MAX {
+            self.exits.pop_front();
+        }
+        self.exits.push_back((pid, status));
+        self.say(0, InitReply::Exited { pid, status });
     }
 
     /// Replies to the requests whose exec has succeeded or failed.
@@ -349,7 +358,7 @@ impl Init {
                     }
                     self.session.exited(pid);
                     if self.commands.remove(&pid) {
-                        self.say(0, InitReply::Exited { pid, status });
+                        self.tell_exit(pid, status);
                     }
                     if let Some(received) = self.proxies.exited(pid, status) {
                         self.forward(received);

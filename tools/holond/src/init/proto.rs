@@ -242,6 +242,10 @@ pub(crate) enum InitReply {
     Commands {
         /// Their PIDs.
         pids: Vec<i32>,
+        /// The PIDs and wait statuses of the latest that have exited, oldest first. A daemon may
+        /// have died before it has read or stored their `Exited`. Release 0.3.0 does not keep them.
+        #[serde(default)]
+        exits: Vec<(i32, i32)>,
     },
     /// Notification: a command that `Spawn` started has exited.
     Exited {

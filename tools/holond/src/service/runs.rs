@@ -283,7 +283,7 @@ fn has_leftovers(jobs: &Arc<Jobs>, job: u32) -> bool {
     let Some(init) = jobs.inits.get(job) else { return false };
     let _checks = checks::pause(&jobs.checks, job);
     // The init reports that it is empty before it replies to a later request.
-    run::commands(jobs, &init).is_ok_and(|pids| pids.is_empty()) && !init.is_empty()
+    run::commands(jobs, &init).is_ok_and(|it| it.running.is_empty()) && !init.is_empty()
 }
 
 /// Names the likely mistake, if there is one. Other users can read this, so it quotes no argument.

@@ -1,7 +1,7 @@
 //! Recovery after a daemon restart: reconnects to the surviving job inits, and marks the jobs
 //! without one as lost.
 
-use super::run::commands;
+use super::run::{commands, Commands};
 use super::{end, loss, start};
 use crate::cluster::record::life::{Event, CURRENT_RUN};
 use crate::cluster::record::{JobRecord, JobState};
@@ -9,7 +9,7 @@ use crate::cluster::requests::{ForgetJob, UpdateJobs};
 use crate::host::cgroup::Instance;
 use crate::host::tasks;
 use crate::init::proto::InitRequest;
-use crate::job::init_handle::InitHandle;
+use crate::job::init_handle::{InitEvent, InitHandle};
 use crate::job::{inits, lent, namespaces, witnesses, Jobs};
 use crate::rpc::QUERY_TIME;
 use holon_api::rows::EventRow;
@@ -110,7 +110,12 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
             loss::catch_up(jobs, job);
             let jobs = jobs.clone();
             match record.state() {
-                _ if record.home != jobs.node.own() || record.moving_to.is_some() => {}
+                _ if record.home != jobs.node.own() => {}
+                JobState::Running if record.moving_to.is_some() => {
+                    let pid = record.main_pid();
+                    tasks::spawn(move || repeat_exit(&jobs, &init, pid));
+                }
+                _ if record.moving_to.is_some() => {}
                 _ if jobs.supervisor().resume_end(record) => {}
                 JobState::Starting => drop(tasks::spawn(move || resume(&jobs, &init))),
                 JobState::Running => {
@@ -138,21 +143,29 @@ pub(crate) fn confirm_arrival(jobs: &Jobs, init: &InitHandle) {
     }
 }
 
-/// Handles an exit of the job's first process that the previous daemon had received, but had not
-/// acted on.
+/// Passes an exit that the previous daemon may have missed to the move of the job's home, which
+/// decides whether the command has ended or left.
+fn repeat_exit(jobs: &Arc<Jobs>, init: &InitHandle, pid: u32) {
+    if let Some(status) = commands(jobs, init).ok().and_then(|it| it.status_of(pid)) {
+        end::on_init_event(jobs, init, InitEvent::Exited(pid.cast_signed(), status));
+    }
+}
+
+/// Handles an exit of the job's first process that was sent to the previous daemon, which has not
+/// acted on it.
 fn look_for_end(jobs: &Arc<Jobs>, init: &InitHandle, pid: u32) {
     let job = init.instance.job;
-    match commands(jobs, init) {
-        Ok(pids) if pids.iter().any(|it| it.unsigned_abs() == pid) => return,
-        Ok(_) => {}
+    let kept = match commands(jobs, init) {
+        Ok(commands) if commands.runs(pid) => return,
+        Ok(commands) => commands.status_of(pid),
         Err(error) => return log::warn!("job {job}: {error:#}"),
-    }
+    };
     // The init sends any unreported exit before its reply, so it has been recorded by now.
     let noted = inits::noted_exit(init.instance, pid);
     if jobs.cluster.job(job).is_none_or(|record| record.state() != JobState::Running) {
         return;
     }
-    let status = noted.unwrap_or_else(|| {
+    let status = noted.or(kept).unwrap_or_else(|| {
         log::error!("job {job}: its exit status was lost when holond restarted");
         holon_api::EXIT_NODE_LOST << 8
     });
@@ -162,16 +175,21 @@ fn look_for_end(jobs: &Arc<Jobs>, init: &InitHandle, pid: u32) {
 /// Completes or fails a job start that the previous daemon had begun, by asking the job's init.
 fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
     let job = init.instance.job;
-    let runs = commands(jobs, init).unwrap_or_else(|error| {
+    let Commands { running, exits } = commands(jobs, init).unwrap_or_else(|error| {
         log::warn!("job {job}: {error:#}");
-        Vec::new()
+        Commands::default()
     });
+    // After a restart of the job, the init also has the exits of its earlier runs.
+    let is_first_run = jobs.cluster.job(job).is_some_and(|it| it.restarts() == 0);
+    if let Some(&(pid, status)) = exits.first().filter(|_| is_first_run) {
+        end::on_init_event(jobs, init, InitEvent::Exited(pid, status));
+    }
     // The command may already have exited, which the init reports before its reply.
     let early = jobs.cluster.state().jobs.early_exit(job);
     // The processes of an interrupted restore may be incomplete, or those of the previous run.
     // Those of a service may have been told to exit.
     let is_void = jobs.cluster.job(job).is_some_and(|it| it.is_restored_run() || it.is_service());
-    match runs.first().map(|pid| pid.unsigned_abs()).or(early).filter(|_| !is_void) {
+    match running.first().map(|pid| pid.unsigned_abs()).or(early).filter(|_| !is_void) {
         Some(pid) => drop(start::note_started(jobs, job, pid)),
         None => {
             let reason = "holond restarted while the job was starting";

@@ -37,10 +37,30 @@ pub(crate) fn may_run_elsewhere(jobs: &Jobs, job: u32) -> bool {
     replies.into_iter().any(|(_, reply)| !matches!(reply, Ok(false) | Err(CallError::Down)))
 }
 
-/// The PIDs of the running commands that a job's init has started.
-pub(crate) fn commands(jobs: &Jobs, init: &InitHandle) -> Result<Vec<i32>> {
+/// The commands that a job's init has started.
+#[derive(Default)]
+pub(crate) struct Commands {
+    /// The PIDs of those that are running.
+    pub(crate) running: Vec<i32>,
+    /// The PIDs and wait statuses of the latest that have exited, oldest first.
+    pub(super) exits: Vec<(i32, i32)>,
+}
+
+impl Commands {
+    /// The wait status of the last command with this PID, if that has exited.
+    pub(super) fn status_of(&self, pid: u32) -> Option<i32> {
+        let exit = self.exits.iter().rfind(|it| it.0.unsigned_abs() == pid);
+        exit.filter(|_| !self.runs(pid)).map(|it| it.1)
+    }
+
+    pub(super) fn runs(&self, pid: u32) -> bool {
+        self.running.iter().any(|it| it.unsigned_abs() == pid)
+    }
+}
+
+pub(crate) fn commands(jobs: &Jobs, init: &InitHandle) -> Result<Commands> {
     match init.call(&InitRequest::Commands, &[], jobs.node.time(QUERY_TIME))? {
-        InitReply::Commands { pids } => Ok(pids),
+        InitReply::Commands { pids, exits } => Ok(Commands { running: pids, exits }),
         _ => anyhow::bail!("unexpected reply from the job's init"),
     }
 }
