@@ -12,6 +12,7 @@ use crate::init::proto::InitRequest;
 use crate::job::init_handle::{InitEvent, InitHandle};
 use crate::job::{inits, lent, namespaces, witnesses, Jobs};
 use crate::rpc::QUERY_TIME;
+use holon_api::request::Restart;
 use holon_api::rows::EventRow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -179,16 +180,17 @@ fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
         log::warn!("job {job}: {error:#}");
         Commands::default()
     });
-    // After a restart of the job, the init also has the exits of its earlier runs.
-    let is_first_run = jobs.cluster.job(job).is_some_and(|it| it.restarts() == 0);
-    if let Some(&(pid, status)) = exits.first().filter(|_| is_first_run) {
+    let record = jobs.cluster.job(job);
+    if let Some(&(pid, status)) = exits.first().filter(|_| record.as_ref().is_some_and(starts_once))
+    {
         end::on_init_event(jobs, init, InitEvent::Exited(pid, status));
     }
     // The command may already have exited, which the init reports before its reply.
     let early = jobs.cluster.state().jobs.early_exit(job);
     // The processes of an interrupted restore may be incomplete, or those of the previous run.
-    // Those of a service may have been told to exit.
-    let is_void = jobs.cluster.job(job).is_some_and(|it| it.is_restored_run() || it.is_service());
+    // Those of a service may have been told to exit, and those of a damaged run are to be replaced.
+    let is_void =
+        record.is_some_and(|it| it.is_restored_run() || it.is_service() || it.lost().is_some());
     match running.first().map(|pid| pid.unsigned_abs()).or(early).filter(|_| !is_void) {
         Some(pid) => drop(start::note_started(jobs, job, pid)),
         None => {
@@ -196,6 +198,12 @@ fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
             end::handle(jobs, (job, CURRENT_RUN), Event::Abandoned, Some(reason.into()));
         }
     }
+}
+
+/// Whether the state `Starting` means that a job has had no command yet. Other jobs also have that
+/// state while their command is being replaced, and their inits then have earlier exits.
+fn starts_once(record: &JobRecord) -> bool {
+    record.restart == Restart::Never && record.checkpoints.is_unused() && !record.is_service()
 }
 
 /// Waits until the records of all other nodes have arrived, or until the timeout.
@@ -224,5 +232,17 @@ fn give_up(jobs: &Arc<Jobs>, gone: &[u32]) {
             reason: Some("its home rebooted".into()),
             ..EventRow::default()
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::record::tests::record;
+
+    #[test]
+    fn a_restartable_job_may_be_starting_before_its_restart_is_counted() {
+        let with = |restart| starts_once(&JobRecord { restart, ..record(0, 0) });
+        assert_eq!([Restart::Never, Restart::Exec].map(with), [true, false]);
     }
 }
