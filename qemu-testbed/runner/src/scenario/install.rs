@@ -182,7 +182,7 @@ fn form(cluster: &Cluster) -> Result<()> {
     })?;
     let output = cluster.sh(1, INIT)?;
     // The other nodes get this setting when they join.
-    cluster.sh(1, &format!("sed -i '1i shutdown_drain_s = 600' {TOML}"))?;
+    cluster.sh(1, &format!("sed -i '/^timescale/a shutdown_drain_s = 600' {TOML}"))?;
     let [second, third] = joining::commands(&output)?;
     ensure!(second.starts_with(&JOIN.replace("TOKEN", "")), "`{INIT}` has printed {second:?}");
     cluster.sh(2, second)?;

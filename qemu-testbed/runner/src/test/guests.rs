@@ -270,7 +270,8 @@ fn numbered(dir: &Path, number: u8) -> PathBuf {
 }
 
 /// Runs scenarios of the group until one fails or it is time to stop. If none has failed, it also
-/// checks that the cluster is clean.
+/// checks that the cluster is clean. A warning or a leak can come from any scenario, so no pass on
+/// such a cluster is returned.
 fn run_on(
     dir: &Path,
     cluster: &mut Cluster,
@@ -287,6 +288,9 @@ fn run_on(
         let started = Instant::now();
         let result = prepared.and_then(|()| watched(dir, cluster, scenario, limit));
         let passed = result.is_ok();
+        if !passed && checks::consoles(cluster).is_err() {
+            records.clear();
+        }
         records.push(announce(scenario.name, Some(seed), started, result));
         if !passed {
             return records;
@@ -298,7 +302,11 @@ fn run_on(
     // Plain machines have no module left to unload.
     let check = if payload == Payload::Plain { checks::consoles } else { checks::clean };
     let started = Instant::now();
-    records.push(announce(CLEAN, Some(seed), started, check(cluster)));
+    let result = check(cluster);
+    if result.is_err() {
+        records.clear();
+    }
+    records.push(announce(CLEAN, Some(seed), started, result));
     records
 }
 

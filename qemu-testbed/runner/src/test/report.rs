@@ -3,6 +3,7 @@
 //! The tests of a release take many hours, and a fix repeats only those that it can affect. For
 //! each test, the latest commit since the candidate that has a result therefore decides.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -50,24 +51,27 @@ struct Outcome<'a> {
 }
 
 impl<'a> Outcome<'a> {
-    /// `history` starts with the oldest commit.
-    fn of(names: &[&'static str], history: &'a [Past]) -> Self {
+    /// `history` starts with the oldest commit. A test that has skipped cases has yet to run.
+    fn of(names: &[&'static str], seed: u64, history: &'a [Past]) -> Self {
         let mut this = Self::default();
         let mut counts = vec![0; history.len()];
         for &name in names {
-            let is_it = |record: &&Record| record.name == name;
+            let is_it =
+                |record: &&Record| record.name == name && record.seed.is_none_or(|it| it == seed);
             let Some(at) = history.iter().rposition(|it| it.records.iter().any(|it| is_it(&it)))
             else {
                 this.missing.push(name);
                 continue;
             };
             let runs = history[at].records.iter().filter(is_it);
-            if runs.clone().all(|it| it.failures.is_empty()) {
+            if runs.clone().any(|it| !it.failures.is_empty()) {
+                this.failed.push(format!("{name} at {}", history[at].short()));
+            } else if runs.clone().all(|it| !it.skips.is_empty()) {
+                this.missing.push(name);
+            } else {
                 counts[at] += 1;
                 // A run with `--soak` does more.
                 this.seconds += runs.map(|it| it.seconds).fold(f64::INFINITY, f64::min);
-            } else {
-                this.failed.push(format!("{name} at {}", history[at].short()));
             }
         }
         let passed = history.iter().map(Past::short).zip(counts);
@@ -100,13 +104,16 @@ pub(crate) fn run(args: &cli::Report) -> Result<ExitCode> {
     let (mut failed, mut missing, mut earlier) = (Vec::new(), Vec::new(), Vec::new());
     for Part { title, kernel, mut names } in parts(args.seed) {
         let history = results::since(&repo, &dir, &args.since, kernel)?;
-        let outcome = Outcome::of(&names, &history);
+        let outcome = Outcome::of(&names, args.seed, &history);
         rows.push(outcome.row(title));
         missing.extend(outcome.missing.iter().map(|name| (title, *name)));
-        // A scenario's pass is worth nothing if its cluster has printed a kernel warning.
+        // A failure counts whatever its seed, and so does that of a cluster.
         names.extend(guests::IMPLIED);
         let on_kernel = |it: String| format!("{it} on {}", kernel.word());
-        failed.extend(Outcome::of(&names, &history).failed.into_iter().map(on_kernel));
+        let seeds = history.iter().flat_map(|it| &it.records).filter_map(|it| it.seed);
+        for seed in BTreeSet::from_iter(seeds.chain([args.seed])) {
+            failed.extend(Outcome::of(&names, seed, &history).failed.into_iter().map(on_kernel));
+        }
         earlier.extend(failures(&history).map(on_kernel));
     }
     for list in [&mut failed, &mut earlier] {
@@ -149,7 +156,8 @@ mod tests {
             failed: vec!["broken at new".into()],
             missing: vec!["absent"],
         };
-        assert_eq!(Outcome::of(&["kept", "fixed", "broken", "absent"], &history), expected);
+        assert_eq!(Outcome::of(&["kept", "fixed", "broken", "absent"], 1, &history), expected);
+        assert_eq!(Outcome::of(&["kept"], 2, &history).missing, ["kept"]);
         assert!(failures(&history).eq(["fixed at old", "broken at new"]));
     }
 

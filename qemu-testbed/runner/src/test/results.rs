@@ -131,15 +131,17 @@ fn read(path: &Path) -> Result<Vec<Record>> {
     (1..).zip(text.lines()).map(parse).collect()
 }
 
-/// The records of each commit from `first` to the checked-out one. Of the runs without slab
-/// debugging, only the demo counts, which never has it.
+/// The records of each commit from `first` to the checked-out one. Runs that have turned slab
+/// debugging off do not count. The demo and the kernels with lockdep never have it.
 pub(super) fn since(repo: &Path, dir: &Path, first: &str, kernel: Kernel) -> Result<Vec<Past>> {
     let past = |commit: String| {
         let mut records = Vec::new();
         for (slab, variant) in [true, false].into_iter().flat_map(|it| VARIANTS.map(|to| (it, to)))
         {
             let all = read(&dir.join(file_name(&commit, kernel, slab, variant)))?;
-            records.extend(all.into_iter().filter(|it| slab || it.name == super::DEMO));
+            records.extend(
+                all.into_iter().filter(|it| slab || kernel.has_lockdep() || it.name == super::DEMO),
+            );
         }
         Ok(Past { commit, records })
     };
@@ -250,6 +252,18 @@ pub(super) mod tests {
         let expected = [record("again", false), record("fixed", true), record("kept", true)];
         assert_eq!(last.read()?, expected);
         assert!(last.inheriting("no-such-commit").is_err());
+        Ok(())
+    }
+
+    #[test]
+    fn only_a_kernel_with_lockdep_counts_without_slab_debugging() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let repo = commit(&dir, "one");
+        for (kernel, count) in [(Kernel::Stock, 0), (Kernel::Linux7_0, 1)] {
+            let path = dir.path().join(file_name(&version(&repo)?, kernel, false, VARIANTS[0]));
+            fs::write(path, serde_json::to_string(&record("drain", true))?)?;
+            assert_eq!(since(&repo, dir.path(), "HEAD", kernel)?[0].records.len(), count);
+        }
         Ok(())
     }
 

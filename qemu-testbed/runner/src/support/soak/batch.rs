@@ -199,14 +199,23 @@ impl Batch {
     }
 
     pub(crate) fn events(&self, cluster: &Cluster) -> Result<Vec<Value>> {
-        let list = cluster.json(self.home, "events")?;
-        let all = list["items"].as_array().context("there is no list of events")?;
-        Ok(all.iter().filter(|event| event["job"] == self.job).cloned().collect())
+        events_of(cluster, self.home, self.job)
     }
 }
 
+pub(super) fn events_of(cluster: &Cluster, home: usize, job: u32) -> Result<Vec<Value>> {
+    let list = cluster.json(home, "events")?;
+    let all = list["items"].as_array().context("there is no list of events")?;
+    Ok(all.iter().filter(|event| event["job"] == job).cloned().collect())
+}
+
 /// A job may fail only if it had state on a node that was lost.
-fn permitted_end(row: &Value, events: &[Value], home: usize, fault: &Fault) -> Option<End> {
+pub(super) fn permitted_end(
+    row: &Value,
+    events: &[Value],
+    home: usize,
+    fault: &Fault,
+) -> Option<End> {
     let is_loss = |event: &Value| {
         ["node-lost", "origin-lost", "memory-lost"].iter().any(|kind| event["type"] == *kind)
             && event["from"] == format!("node{}", fault.node)

@@ -3,6 +3,7 @@
 
 use anyhow::{ensure, Context, Result};
 
+use super::batch::{events_of, permitted_end, End};
 use super::plan::{Fault, Kind};
 use crate::support::cluster::{as_account, eventually, Cluster, SOON};
 
@@ -58,8 +59,10 @@ impl Sweep {
             cluster.capture(self.home, &format!("clusterctl job wait {job} --timeout 15m"))?;
             let row = cluster.json(self.home, &format!("job show {job}"))?;
             let log = cluster.sh(self.home, &format!("clusterctl job logs {job} 2>&1; :"))?;
-            let is_complete = row["status"] == 0 && (log == "begun\nended" || !has_logs);
-            let is_lost = fault.kind.is_loss() && (row["state"] == "lost" || row["status"] == LOST);
+            let events = events_of(cluster, self.home, *job)?;
+            let end = permitted_end(&row, &events, self.home, fault);
+            let is_complete = end == Some(End::Complete) && (log == "begun\nended" || !has_logs);
+            let is_lost = end.is_some() && (row["state"] == "lost" || row["status"] == LOST);
             let is_expected = (is_complete || is_lost) && row["restarts"] == 0;
             ensure!(is_expected, "the queued job {job} has printed {log:?}: {row}");
             complete += usize::from(is_complete);
