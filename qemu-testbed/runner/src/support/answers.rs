@@ -13,8 +13,9 @@ const VARYING: &str = "time started ended taken id main process output clusterct
     version why what fix text note message fingerprint";
 /// The fields whose shape or presence depends on timing or on the guests.
 const IGNORED: &str = "machine differences notes alarms cpu_ms measured fault_latencies peers";
-/// The types of events that come or not, depending on timing.
-const OCCASIONAL: &str = "checkpoint-stored no-quorum";
+/// The types of events that come or not, depending on timing. `service-healthy` is logged by the
+/// leader, which may be the node that leaves the cluster.
+const OCCASIONAL: &str = "checkpoint-stored no-quorum service-healthy";
 /// A later release may add facts that begin like this: fields and events.
 const EXTENSIBLE: [&str; 2] = [".", "event "];
 

@@ -19,7 +19,7 @@ use crate::switch::Faults;
 use crate::ui::Step;
 
 /// The releases that have a record.
-const RELEASES: [&str; 2] = ["0.2.0", "0.3.0"];
+const RELEASES: [&str; 3] = ["0.2.0", "0.3.0", "0.4.0"];
 const SOURCE: &str = "qemu-testbed/scenario/upgrade";
 const SCRIPT: &str = "/var/tmp/answers.sh";
 
