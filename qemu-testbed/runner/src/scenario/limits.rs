@@ -202,7 +202,7 @@ fn daemon_restarted(cluster: &mut Cluster) -> Result<()> {
 fn exit_is_unread(cluster: &Cluster) -> Result<()> {
     cluster.sh(1, &as_user("rm -f unread && mkfifo unread"))?;
     let job = cluster.run(1, "-- sh -c 'read status <unread; exit $status'")?;
-    cluster.find(1, job, "unread")?;
+    cluster.find(1, job, "sh")?;
     let signal = "systemctl kill --kill-whom=main holond -s";
     cluster.sh(1, &format!("{signal} STOP && echo 5 >{HOME}/unread && rm {HOME}/unread"))?;
     // The init sends its report as soon as it has reaped the command.
