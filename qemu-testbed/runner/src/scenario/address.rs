@@ -35,11 +35,10 @@ fn busy(cluster: &mut Cluster) -> Result<()> {
     without_loss(cluster, || play(cluster, &format!("address/cases.py {BUSY}")))
 }
 
-/// The clients get their reset even if a third node is late to confirm that it has no process of
-/// the job.
+/// The clients get their reset even if a third node is late to tell what it has of the job.
 fn late_peer(cluster: &mut Cluster) -> Result<()> {
     let began = cluster.sh(1, "date +%s")?;
-    let waits = format!("journalctl -u holond -S @{began} | grep -q 'waiting for its processes'");
+    let waits = format!("journalctl -u holond -S @{began} | grep -q 'to report its losses'");
     play_with(cluster, "support/servers.py --addr killed ends", WAITING, |cluster| {
         cluster.sh(3, "systemctl kill --kill-whom=main -s STOP holond")?;
         cluster.kill(2)?;

@@ -18,15 +18,15 @@ const HOLD_TIME: Duration = FENCE_TIME.saturating_mul(3);
 const POLL_TIME: Duration = Duration::from_millis(200);
 
 /// Takes the addresses of a job that is not restarted, unless it has processes on other nodes.
-pub(crate) fn reset_clients(jobs: &Jobs, job: u32) {
+/// `noticed` is when the home has learned of the command's end.
+pub(crate) fn reset_clients(jobs: &Jobs, job: u32, noticed: Instant) {
     let applies = |it: &JobRecord| !it.addresses.is_empty() && !it.state().is_over();
     let Some(record) = jobs.cluster.job(job).filter(applies) else { return };
-    let began = Instant::now();
     if !has_ended_elsewhere(jobs, job) {
         return;
     }
-    // The wait has prolonged the silence, and with it the clients' backoff.
-    let hold = jobs.node.time(HOLD_TIME) + began.elapsed();
+    // Waiting for other nodes has prolonged the silence, and with it the clients' backoff.
+    let hold = jobs.node.time(HOLD_TIME) + noticed.elapsed();
     match claim(jobs, &record) {
         Ok(()) => {
             jobs.address_holds.current().insert(job, Instant::now() + hold);

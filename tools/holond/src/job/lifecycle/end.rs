@@ -73,6 +73,7 @@ pub(crate) fn on_init_event(jobs: &Arc<Jobs>, init: &InitHandle, news: InitEvent
 /// Handles the exit of a job's first process. One exit can be reported twice, by a restarted daemon
 /// or by the end of a failed move of the home, and only one of the calls then has an effect.
 pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
+    let noticed = Instant::now();
     let doubt = loss::collect(jobs, job);
     absent::collect(jobs, job);
     let Some(record) = jobs.cluster.job(job) else { return };
@@ -89,7 +90,7 @@ pub(crate) fn main_ended(jobs: &Arc<Jobs>, job: u32, pid: u32, status: i32) {
         return;
     }
     if lost {
-        recovery::reset_clients(jobs, job);
+        recovery::reset_clients(jobs, job, noticed);
     }
     let out_of_memory = (code == KILLED).then(|| oom::collect(jobs, job));
     let survives = restart == Outcome::Declined && has_survivors(jobs, job);

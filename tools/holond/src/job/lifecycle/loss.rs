@@ -209,6 +209,7 @@ pub(super) fn collect(jobs: &Arc<Jobs>, job: u32) -> Option<String> {
         if silent.is_empty() || !is_patient || Instant::now() >= end {
             break;
         }
+        log::info!("job {job}: waiting for the slots {silent:?} to report its losses");
         std::thread::sleep(RETRY_TIME);
     }
     let name = |slot| jobs.node.config.name(slot);
