@@ -27,7 +27,12 @@ fn programs(cluster: &mut Cluster) -> Result<()> {
 fn with_multiplexers(cluster: &mut Cluster, test: fn(&mut Cluster) -> Result<()>) -> Result<()> {
     for node in 1..=cluster.len() {
         unpack_on(cluster, node, "screen tmux")?;
-        cluster.sh(node, "systemd-tmpfiles --create screen-cleanup.conf")?;
+        // The preloaded image lacks the package's own rule.
+        let rule = "echo 'd /run/screen 0777 root utmp' >/etc/tmpfiles.d/screen-cleanup.conf";
+        cluster.sh(
+            node,
+            &format!("{rule} && systemd-tmpfiles --create screen-cleanup.conf && sync"),
+        )?;
     }
     test(cluster)?;
     cluster.sh(1, "rm -r /home/user/sessions").map(drop)
