@@ -48,10 +48,12 @@ struct Outcome<'a> {
     seconds: f64,
     failed: Vec<String>,
     missing: Vec<&'static str>,
+    /// The cases for which the host has lacked a facility.
+    skips: Vec<&'a str>,
 }
 
 impl<'a> Outcome<'a> {
-    /// `history` starts with the oldest commit. A test that has skipped cases has yet to run.
+    /// `history` starts with the oldest commit.
     fn of(names: &[&'static str], seed: u64, history: &'a [Past]) -> Self {
         let mut this = Self::default();
         let mut counts = vec![0; history.len()];
@@ -66,9 +68,8 @@ impl<'a> Outcome<'a> {
             let runs = history[at].records.iter().filter(is_it);
             if runs.clone().any(|it| !it.failures.is_empty()) {
                 this.failed.push(format!("{name} at {}", history[at].short()));
-            } else if runs.clone().all(|it| !it.skips.is_empty()) {
-                this.missing.push(name);
             } else {
+                this.skips.extend(runs.clone().flat_map(|it| &it.skips).map(String::as_str));
                 counts[at] += 1;
                 // A run with `--soak` does more.
                 this.seconds += runs.map(|it| it.seconds).fold(f64::INFINITY, f64::min);
@@ -102,10 +103,12 @@ pub(crate) fn run(args: &cli::Report) -> Result<ExitCode> {
     let (repo, dir) = (place::repo(), results::directory()?);
     let mut rows = vec![format!("{:16} passed failed not run minutes  commits", "")];
     let (mut failed, mut missing, mut earlier) = (Vec::new(), Vec::new(), Vec::new());
+    let mut skips = BTreeSet::new();
     for Part { title, kernel, mut names } in parts(args.seed) {
         let history = results::since(&repo, &dir, &args.since, kernel)?;
         let outcome = Outcome::of(&names, args.seed, &history);
         rows.push(outcome.row(title));
+        skips.extend(outcome.skips.iter().map(|it| format!("skipped: {it}")));
         missing.extend(outcome.missing.iter().map(|name| (title, *name)));
         // A failure counts whatever its seed, and so does that of a cluster.
         names.extend(guests::IMPLIED);
@@ -121,6 +124,7 @@ pub(crate) fn run(args: &cli::Report) -> Result<ExitCode> {
         list.dedup();
     }
     earlier.retain(|it| !failed.contains(it));
+    rows.extend(skips);
     rows.extend(earlier.iter().map(|it| format!("failed earlier: {it}")));
     rows.extend(failed.iter().map(|it| format!("failed: {it}")));
     for part in missing.chunk_by(|a, b| a.0 == b.0) {
@@ -155,6 +159,7 @@ mod tests {
             seconds: 2.,
             failed: vec!["broken at new".into()],
             missing: vec!["absent"],
+            skips: Vec::new(),
         };
         assert_eq!(Outcome::of(&["kept", "fixed", "broken", "absent"], 1, &history), expected);
         assert_eq!(Outcome::of(&["kept"], 2, &history).missing, ["kept"]);
