@@ -6,7 +6,7 @@ mod node;
 use crate::cluster::membership;
 use crate::cluster::record::JobRecord;
 use crate::cluster::table::store;
-use crate::config::{Config, Encryption};
+use crate::config::{joined, Config, Encryption};
 use crate::daemon::Daemon;
 use crate::job::list;
 use crate::node::Node;
@@ -34,6 +34,9 @@ fn file_names(dir: &Path) -> Vec<String> {
 /// Loads a state directory as the daemon does when it starts, except for the log.
 fn start_in(dir: &Path, config: &str, name: &str) -> Arc<Daemon> {
     let config = Config::parse(config, name).expect("a valid file");
+    if config.joined {
+        joined::read_list(dir).and_then(|nodes| config.adopt(&nodes)).expect("a valid list");
+    }
     let daemon = Daemon::new(Node::new(config, Err("no module".into()), dir), Tunnel::default());
     membership::persist::load(&daemon.cluster).expect("the members are loaded");
     store::load(&daemon.cluster);
@@ -95,8 +98,8 @@ fn assert_jobs(dir: &StateDir, expected: &Value, next_number: u32) {
 #[test]
 fn every_sample_has_a_test() {
     const NAMED: [&str; 5] = ["README.md", "answers", "format-1", "format-2", "format-3"];
-    const FILES: &str = "addresses carried cordon kept log machines stamp stream table upgraded \
-                         workspaces writes";
+    const FILES: &str = "addresses carried cordon kept log machines queue software stamp stream \
+                         table upgraded workspaces writes";
     for name in file_names(&samples()) {
         let path = samples().join(&name);
         let is_tested = match name.split_once('-') {

@@ -1,5 +1,6 @@
 use super::cancel::{cancel, CancelQueued, Which};
 use super::requests::{find, list, Found, ListKept};
+use super::spool::Spool;
 use super::submit::{submit, WAITING_MAX};
 use super::sweeps::{self, CloseSweep, GetSweeps};
 use super::tickets::{Phase, Ticket};
@@ -8,6 +9,7 @@ use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::daemon::tests::daemon_storing_in;
 use crate::host::users::account;
+use crate::released_tests::{assert_keeps, clusters::json_in};
 use holon_api::queue::{Selection, Stage};
 use holon_api::request::RunSpec;
 use holon_api::ApiError;
@@ -174,4 +176,29 @@ fn a_long_queue_costs_no_more_for_each_job_and_has_a_limit() -> Result<(), ApiEr
     }
     assert_eq!(count, 10_000);
     Ok(())
+}
+
+#[test]
+fn a_released_queue_keeps_its_jobs_and_its_sweep() {
+    let write = |dir: &Path| {
+        let queue = start_in(dir);
+        let add = || add(&queue).expect("added");
+        kill(&queue, Which::Job(add()), libc::SIGTERM);
+        let seen = CloseSweep { uid: 0, name: "sweep".into(), submitted: sweep(&queue).1 };
+        sweeps::close(&queue, seen).expect("closed");
+        queue.spool.mark_started(add()).expect("renamed");
+        add();
+    };
+    holon_simkit::samples::check("queue", write, |dir| {
+        let mut stored = Vec::from_iter(Spool::new(dir).list());
+        stored.sort_unstable();
+        let [(started, true), (waiting, false)] = stored[..] else { panic!("{stored:?}") };
+        let queue = start_in(dir);
+        archive::round(&queue).expect("written");
+        let statuses = [started - 1, started, waiting].map(|job| status(&queue, job));
+        assert_eq!(statuses, [Some(143), Some(245), None]);
+        assert_eq!(sweep(&queue).0, [(started, Stage::Failed), (waiting, Stage::Waiting)]);
+        let file = json_in(&queue.spool.path(waiting, false));
+        assert_keeps(&queue.spool.read(waiting).expect("read"), &file);
+    });
 }

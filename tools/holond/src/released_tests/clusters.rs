@@ -30,7 +30,10 @@ fn number(row: &Value) -> u32 {
 
 /// Starts a node of a sample without its log, and lets it believe that the others are up.
 fn start(sample: &Path, dir: &Path, slot: u32) -> Arc<Daemon> {
-    let text = fs::read_to_string(sample.join("nodes.toml")).expect("read");
+    // With a hand-written list, all nodes have the file of node1.
+    let text = fs::read_to_string(dir.join("nodes.toml"))
+        .or_else(|_| fs::read_to_string(sample.join("nodes.toml")))
+        .expect("read");
     let daemon = start_in(dir, &text, &format!("node{}", slot + 1));
     for other in (0..3).filter(|other| *other != slot) {
         let mut state = daemon.cluster.state();
@@ -74,7 +77,7 @@ fn assert_listed(daemon: &Daemon, sample: &Path) {
     }
     let config = &daemon.node.config;
     let nodes = config.nodes.iter();
-    let nodes = nodes.map(|it| json!([it.slot, it.name, it.addr.to_string()]));
+    let nodes = nodes.map(|it| json!([it.slot, it.name, it.outer.to_string()]));
     let printed = items(sample, "node-list").into_iter();
     assert!(nodes.eq(printed.map(|it| json!([it["slot"], it["name"], it["addr"]]))));
     assert!(config.mistakes.is_empty());

@@ -319,3 +319,35 @@ fn a_listing_cannot_lead_out_of_its_tree() {
     assert!(!is_valid(&[("a", link), ("a/b", file)]));
     assert!(["..", "/a", "a/b", ""].iter().all(|path| !is_valid(&[(path, file)])));
 }
+
+#[test]
+fn a_released_store_keeps_its_trees() {
+    holon_simkit::needs_root!();
+    let write = |dir: &Path| {
+        let pair = Pair::new();
+        pair.write("0/usr/bin/jq", "only at home");
+        pair.write("0/venv/lib/six.py", "version = 2");
+        for software in [pair.installation(), pair.place(&root(), "0/venv")] {
+            assert_eq!(pair.send(&software).ok(), Some(1));
+        }
+        fs::rename(pair.path("1/state/software"), dir.join("software")).expect("moved");
+    };
+    holon_simkit::samples::check("software", write, |dir| {
+        let daemon = crate::daemon::tests::daemon_storing_in(dir, 2, 1);
+        let mut owners = Vec::new();
+        for name in fs::read_dir(dir.join("software")).expect("there").flatten() {
+            let id = TreeId::try_from(name.file_name().to_string_lossy().into_owned());
+            let id = id.expect("the name of a tree");
+            let tree = store::load(&daemon.job_files, &id).expect("valid").expect("stored");
+            let (path, content) = match id.user() {
+                Some(_) => ("lib/six.py", "version = 2"),
+                None => ("usr/bin/jq", "only at home"),
+            };
+            assert!(tree.listing.entries.iter().any(|it| it.path() == Path::new(path)));
+            assert_eq!(read(tree.top.join(path)), content);
+            owners.push(id.user());
+        }
+        owners.sort_unstable();
+        assert_eq!(owners, [None, Some(0)]);
+    });
+}
