@@ -16,11 +16,13 @@ from work import steps
 
 TOP = Path("/home/user/sessions")
 DETACH = {"tmux": "\x02d", "screen": "\x01d"}
+# The first job that an unlike node gets from node1 brings a whole installation.
+FIRST_COPY_LIMIT = 5 * LIMIT
 
 
-def user(line: str, directory: Path = Path("/")) -> str:
+def user(line: str, directory: Path = Path("/"), limit: int = LIMIT) -> str:
     quoted = shlex.quote(f"cd {directory} && {line}")
-    return sh(f"setpriv --reuid user --regid user --init-groups --reset-env sh -c {quoted}")
+    return sh(f"setpriv --reuid user --regid user --init-groups --reset-env sh -c {quoted}", limit)
 
 
 def inside(job: str, line: str) -> str:
@@ -42,7 +44,7 @@ def await_start(name: str) -> None:
 
 
 def start(name: str, line: str, options: str = "") -> str:
-    job = user(f"clusterctl run -d {options} -- {line}", prepare(name))
+    job = user(f"clusterctl run -d {options} -- {line}", prepare(name), FIRST_COPY_LIMIT)
     await_start(name)
     return job
 
@@ -106,7 +108,7 @@ def saved_tmux() -> None:
     said = refusal(f"migrate {job} --to node2")
     assert pane.split(".")[1] in said and "by its own ID" in said, said
     user(f"clusterctl migrate {pane} --to node2")
-    user(f"clusterctl checkpoint {job}")
+    user(f"clusterctl checkpoint {job}", limit=FIRST_COPY_LIMIT)
     job = saved_and_restored(job)
     client = Client(f"job exec {job} tmux attach")
     said = refusal(f"checkpoint {job} --to {TOP}/attached.ckpt")
@@ -161,7 +163,7 @@ def leave() -> None:
         "e": start("e", "screen -dm python3 -S work.py e"),
         "f": start_in_login("f", "tmux -L login new -d 'exec python3 -S work.py f'"),
     }
-    said = sh("sync; clusterctl drain node1 2>&1; true")
+    said = sh("sync; clusterctl drain node1 2>&1; true", FIRST_COPY_LIMIT)
     assert "safe to power off: yes" in said, said
     commands = dict(re.findall(r"  job (\d+) .*\n +to attach again: (.*)", said))
     assert set(jobs.values()) <= set(commands), said
