@@ -106,7 +106,9 @@ fn run(cli: Cli) -> Result<ExitCode> {
             }
             return test::run(&dir, &args, consent(args.yes));
         }
-        Command::Demo(args) => return test::record_demo(|| demo::run(&dir, consent(args.yes))),
+        Command::Demo(args) => {
+            return test::report::record_demo(|| demo::run(&dir, consent(args.yes)))
+        }
         Command::Report(args) => return test::report::run(&args),
         Command::Record(args) => record::run(&dir, &args, consent(args.yes))?,
         Command::Bench(args) if args.list => ui::print(&bench::names().join("\n"))?,

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use ahead::Ahead;
 use anyhow::{bail, ensure, Result};
-use results::{Record, Results};
+use results::Results;
 pub(crate) use select::select;
 use tally::{History, Tally, Verdict};
 
@@ -107,21 +107,4 @@ fn tally(args: &cli::Test, names: &[&'static str]) -> Result<Tally> {
     let budget = args.budget.or(args.shard.and(Some(shards::BUDGET_MINUTES)));
     let budget = budget.map(|minutes| Duration::from_secs(u64::from(minutes) * 60));
     Tally::new(results, history, &selected, budget)
-}
-
-/// Runs the demo, and records for the report whether it has passed.
-pub(crate) fn record_demo(demo: impl FnOnce() -> Result<bool>) -> Result<ExitCode> {
-    // The demo also runs in a copy of the source that is not a Git checkout.
-    let (results, started) = (Results::of_checkout().ok(), Instant::now());
-    let has_passed = demo()?;
-    let record = Record {
-        name: DEMO.into(),
-        seed: None,
-        passed: has_passed.into(),
-        failures: Vec::from_iter((!has_passed).then(|| "a check has failed".into())),
-        skips: Vec::new(),
-        seconds: started.elapsed().as_secs_f64(),
-    };
-    results.filter(Results::is_current).map_or(Ok(()), |it| it.append(&[record]))?;
-    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
+use std::time::Instant;
 
 use anyhow::Result;
 
-use super::results::{self, Past, Record};
+use super::results::{self, Past, Record, Results};
 use super::select::{self, LOCKDEP};
 use super::{guests, repetitions, DEMO, INCOMPLETE};
 use crate::image::Kernel;
@@ -137,6 +138,23 @@ pub(crate) fn run(args: &cli::Report) -> Result<ExitCode> {
         (true, false) => ExitCode::from(INCOMPLETE),
         (false, _) => ExitCode::FAILURE,
     })
+}
+
+/// Runs the demo, and records whether it has passed.
+pub(crate) fn record_demo(demo: impl FnOnce() -> Result<bool>) -> Result<ExitCode> {
+    // The demo also runs in a copy of the source that is not a Git checkout.
+    let (results, started) = (Results::of_checkout().ok(), Instant::now());
+    let has_passed = demo()?;
+    let record = Record {
+        name: DEMO.into(),
+        seed: None,
+        passed: has_passed.into(),
+        failures: Vec::from_iter((!has_passed).then(|| "a check has failed".into())),
+        skips: Vec::new(),
+        seconds: started.elapsed().as_secs_f64(),
+    };
+    results.filter(Results::is_current).map_or(Ok(()), |it| it.append(&[record]))?;
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 #[cfg(test)]

@@ -15,6 +15,8 @@ use crate::ui::Step;
 
 /// Lists the scripts that are not linted, one path per line.
 const EXEMPT: &str = ".ci/lint-exempt.txt";
+/// The files that releases have stored, which must not change.
+const SAMPLES: &str = "tools/holond/tests/released/";
 /// Pins the versions of the Python tools, so that a new release cannot fail an unchanged tree.
 const REQUIREMENTS: &str = ".ci/lint-requirements.txt";
 
@@ -30,7 +32,8 @@ pub(super) fn lint() -> Result<()> {
     let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
     let files = process::output(Command::new("git").current_dir(&repo).args(list))?;
     let exempt = fs::read_to_string(repo.join(EXEMPT)).context(EXEMPT)?;
-    let scripts = select(&repo, files.split_terminator('\0'), &exempt)?;
+    let files = files.split_terminator('\0').filter(|path| !path.starts_with(SAMPLES));
+    let scripts = select(&repo, files, &exempt)?;
     let written_in = |wanted| scripts.iter().filter(move |(_, language)| *language == wanted);
     let python: Vec<_> = written_in(Language::Python).map(|(path, _)| *path).collect();
     let shell: Vec<_> = written_in(Language::Shell).map(|(path, _)| *path).collect();

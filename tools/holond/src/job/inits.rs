@@ -41,8 +41,8 @@ pub(super) fn losses_path(instance: Instance) -> PathBuf {
     PathBuf::from(DIR).join(format!("{instance}.lost"))
 }
 
-/// Saves the exit status of a job's first process, for a move or a checkpoint that is under way, and
-/// for the next daemon.
+/// Saves the exit status of a job's first process, for a move or a checkpoint that is under way,
+/// and for the next daemon.
 pub(crate) fn note_exit(instance: Instance, pid: u32, status: i32) {
     if let Err(error) = fs::write(exit_path(instance), format!("{pid} {status}")) {
         log::warn!("cannot record the exit status of job {instance}: {error}");
