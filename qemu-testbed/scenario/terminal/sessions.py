@@ -16,7 +16,7 @@ from work import steps
 
 TOP = Path("/home/user/sessions")
 DETACH = {"tmux": "\x02d", "screen": "\x01d"}
-# The first job that an unlike node gets from node1 brings a whole installation.
+# The nodes differ, so the first job that leaves node1 has its whole installation copied.
 FIRST_COPY_LIMIT = 5 * LIMIT
 
 

@@ -35,7 +35,7 @@ fn busy(cluster: &mut Cluster) -> Result<()> {
     without_loss(cluster, || play(cluster, &format!("address/cases.py {BUSY}")))
 }
 
-/// The clients get their reset even if a third node is late to tell what it has of the job.
+/// The clients get their reset even if a third node is late to report the job's losses.
 fn late_peer(cluster: &mut Cluster) -> Result<()> {
     let began = cluster.sh(1, "date +%s")?;
     let waits = format!("journalctl -u holond -S @{began} | grep -q 'to report its losses'");

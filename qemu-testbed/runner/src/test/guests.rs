@@ -270,8 +270,8 @@ fn numbered(dir: &Path, number: u8) -> PathBuf {
 }
 
 /// Runs scenarios of the group until one fails or it is time to stop. If none has failed, it also
-/// checks that the cluster is clean. A warning or a leak can come from any scenario, so no pass on
-/// such a cluster is returned.
+/// checks that the cluster is clean. After a kernel warning or a leak, the passes are dropped,
+/// because any of those scenarios may have caused it.
 fn run_on(
     dir: &Path,
     cluster: &mut Cluster,

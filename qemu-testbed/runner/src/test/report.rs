@@ -111,7 +111,7 @@ pub(crate) fn run(args: &cli::Report) -> Result<ExitCode> {
         rows.push(outcome.row(title));
         skips.extend(outcome.skips.iter().map(|it| format!("skipped: {it}")));
         missing.extend(outcome.missing.iter().map(|name| (title, *name)));
-        // A failure counts whatever its seed, and so does that of a cluster.
+        // Failures with other seeds count too, as do those of starting and checking a cluster.
         names.extend(guests::IMPLIED);
         let on_kernel = |it: String| format!("{it} on {}", kernel.word());
         let seeds = history.iter().flat_map(|it| &it.records).filter_map(|it| it.seed);

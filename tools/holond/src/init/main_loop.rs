@@ -73,6 +73,7 @@ pub(super) struct Init {
     signals: SignalFd,
     device: Option<Device>,
     commands: BTreeSet<i32>,
+    /// The PIDs and wait statuses of the latest commands that have exited, oldest first.
     exits: VecDeque<(i32, i32)>,
     /// Set while the job's home is moving here.
     arrival: Option<Arrival>,

@@ -18,7 +18,7 @@ const HOLD_TIME: Duration = FENCE_TIME.saturating_mul(3);
 const POLL_TIME: Duration = Duration::from_millis(200);
 
 /// Takes the addresses of a job that is not restarted, unless it has processes on other nodes.
-/// `noticed` is when the home has learned of the command's end.
+/// `noticed` is when the home learned of the command's end.
 pub(crate) fn reset_clients(jobs: &Jobs, job: u32, noticed: Instant) {
     let applies = |it: &JobRecord| !it.addresses.is_empty() && !it.state().is_over();
     let Some(record) = jobs.cluster.job(job).filter(applies) else { return };

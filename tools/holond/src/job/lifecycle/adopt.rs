@@ -144,8 +144,8 @@ pub(crate) fn confirm_arrival(jobs: &Jobs, init: &InitHandle) {
     }
 }
 
-/// Passes an exit that the previous daemon may have missed to the move of the job's home, which
-/// decides whether the command has ended or left.
+/// Reports the command's exit again while the job's home is moving, in case the previous daemon has
+/// missed it. The outcome of the move decides whether the command has ended or has only left.
 fn repeat_exit(jobs: &Arc<Jobs>, init: &InitHandle, pid: u32) {
     if let Some(status) = commands(jobs, init).ok().and_then(|it| it.status_of(pid)) {
         end::on_init_event(jobs, init, InitEvent::Exited(pid.cast_signed(), status));
@@ -181,6 +181,7 @@ fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
         Commands::default()
     });
     let record = jobs.cluster.job(job);
+    // The command may have run and exited without the previous daemon storing either.
     if let Some(&(pid, status)) = exits.first().filter(|_| record.as_ref().is_some_and(starts_once))
     {
         end::on_init_event(jobs, init, InitEvent::Exited(pid, status));
@@ -188,7 +189,8 @@ fn resume(jobs: &Arc<Jobs>, init: &InitHandle) {
     // The command may already have exited, which the init reports before its reply.
     let early = jobs.cluster.state().jobs.early_exit(job);
     // The processes of an interrupted restore may be incomplete, or those of the previous run.
-    // Those of a service may have been told to exit, and those of a damaged run are to be replaced.
+    // Those of a service may have been told to exit. A run that has lost a process is being
+    // restarted, so what still runs is not its new command.
     let is_void =
         record.is_some_and(|it| it.is_restored_run() || it.is_service() || it.lost().is_some());
     match running.first().map(|pid| pid.unsigned_abs()).or(early).filter(|_| !is_void) {
