@@ -224,13 +224,19 @@ pub(crate) fn of_processes(it: &Transfers, job: &Candidate, requester: u32) -> R
         let why = job.device.explain_relocation(head, requester, job.cause());
         match why.map_err(|errno| Blocked::new(Cause::Job, errno.desc()))? {
             None => return Ok(()),
-            Some(why) if why.is_scattered() => return Ok(()),
+            Some(why) if is_away(&why) => return Ok(()),
             Some(why) if began.elapsed() < it.node.time(patience(&why)) => {
                 std::thread::sleep(it.node.time(PAUSE));
             }
             Some(why) => return Err(refused(&why, head)),
         }
     }
+}
+
+/// Whether a process is on another node. The root may have left since it was chosen, and the task
+/// that it leaves behind is listed until that has exited.
+fn is_away(why: &Refusal) -> bool {
+    why.is_scattered() || why.failure == Failure::NotHere
 }
 
 /// How long to wait for the module's refusal to pass by itself.
@@ -249,7 +255,7 @@ pub(crate) fn patience(why: &Refusal) -> Duration {
 pub(crate) fn refused(why: &Refusal, head: ProcessId) -> Blocked {
     let cause = match why.failure {
         Failure::Ineligible | Failure::NotStopped => Cause::Job,
-        Failure::ChangesTooFast | Failure::Killed => Cause::Change,
+        Failure::ChangesTooFast | Failure::Killed | Failure::NotHere => Cause::Change,
         _ => Cause::Target,
     };
     let mut error = why.error("", head);
@@ -290,5 +296,12 @@ mod tests {
         assert_eq!(of(Failure::Ineligible, Some(Reason::BeingMoved)), MIGRATION_PATIENCE);
         assert_eq!(of(Failure::Ineligible, Some(Reason::FileLock)), PATIENCE);
         assert_eq!(of(Failure::Ineligible, Some(Reason::Socket)), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_root_that_has_just_left_is_no_obstacle() {
+        let why = Refusal::from_numbers(Failure::NotHere.number().into(), 0).expect("a failure");
+        assert!(is_away(&why));
+        assert_eq!(refused(&why, ProcessId { job: 1, pid: 2 }).cause, Cause::Change);
     }
 }
