@@ -18,6 +18,7 @@ use crate::cli;
 use crate::given::Stopwatch;
 use crate::image::template::Shape;
 use crate::image::{self, Kernel};
+use crate::instance::client::Instance;
 use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{self, Payload, Size, Spec};
 use crate::instance::{ready, reuse, unlike};
@@ -344,6 +345,10 @@ fn watched(dir: &Path, cluster: &mut Cluster, scenario: &Scenario, limit: Durati
             late = watch.elapsed() > limit;
         }
         if late {
+            // Once the guests are off, nobody can read their journals.
+            if let Ok(cluster) = Instance::open(&dir).and_then(Cluster::of) {
+                evidence::save(Some(&cluster), &dir);
+            }
             let _ = up::down(&dir);
         }
         late
