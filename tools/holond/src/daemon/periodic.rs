@@ -194,7 +194,8 @@ pub(crate) fn run(daemon: &Arc<Daemon>) {
         status::services::tick(&daemon.cluster);
         if count % WIRE_TICKS == 0 {
             let is_up = |slot| daemon.cluster.is_up(slot);
-            daemon.tunnel.watch(&daemon.node.config, &daemon.node.events, is_up);
+            let watch = || daemon.tunnel.watch(&daemon.node.config, &daemon.node.events, is_up);
+            daemon.members.unless_changing(watch);
         }
     }
 }

@@ -73,6 +73,13 @@ impl Members {
         self.known.lock().nodes.get(self.node.own()).map(|it| it.addr)
     }
 
+    /// Calls `look`, unless a new list is being applied, whose nodes the tunnel may not have yet.
+    pub(crate) fn unless_changing(&self, look: impl FnOnce()) {
+        if let Some(_known) = self.known.try_lock() {
+            look();
+        }
+    }
+
     fn follow(&self) {
         let news = agreement::watch(&self.cluster);
         let (mut offered, mut reported) = (HashMap::new(), None);
