@@ -14,6 +14,7 @@ use crate::job::{inits, lent, namespaces, witnesses, Jobs};
 use crate::rpc::QUERY_TIME;
 use holon_api::request::Restart;
 use holon_api::rows::EventRow;
+use nix::errno::Errno;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -101,8 +102,9 @@ fn adopt_one(jobs: &Arc<Jobs>, instance: Instance, record: &JobRecord) {
             // This fails with `EEXIST` if the job is still registered with the module.
             // Otherwise the numbers that its programs have seen as possible are unknown.
             let shown = Default::default();
-            if let Err(error) = namespaces::register(jobs, &init, record, false, shown) {
-                log::info!("job {instance}: {error:#}");
+            let error = namespaces::register(jobs, &init, record, false, shown).err();
+            if let Some(error) = error.filter(|it| it.downcast_ref() != Some(&Errno::EEXIST)) {
+                log::warn!("job {instance}: {error:#}");
             }
             if record.moves > 0 && record.home == jobs.node.own() && record.moving_to.is_none() {
                 // The previous daemon may have stored the record and then died.
