@@ -219,23 +219,26 @@ fn stopped_daemon(cluster: &mut Cluster) -> Result<()> {
 
 /// The node's clock stands still, so its lease seems valid when it resumes and reaches one voter.
 fn paused(cluster: &mut Cluster) -> Result<()> {
-    let uptime = |cluster: &Cluster| -> Result<f64> {
-        Ok(cluster.sh(3, "cut -d' ' -f1 /proc/uptime")?.parse()?)
-    };
+    const UPTIME: &str = "cut -d' ' -f1 /proc/uptime";
+    const ENDED_AT: &str = "/run/fence-ended-at";
     check_idle_traffic(cluster)?;
     let old = Service::start(cluster, 3)?;
+    // The node notes the time itself, because it can be slow to answer after the pause.
+    let watch = format!("tail -s 0.2 --pid {} -f /dev/null; {UPTIME} >{ENDED_AT}", old.pid);
+    cluster.sh(3, &format!("rm -f {ENDED_AT}; systemd-run -p Type=exec sh -c {}", quote(&watch)))?;
     // Otherwise the daemon would end the old run when it learns of the new one.
     signal_daemon(cluster, 3, "STOP")?;
-    let paused_at = uptime(cluster)?;
+    let paused_at: f64 = cluster.sh(3, UPTIME)?.parse()?;
     cluster.instance().pause(3)?;
     between(cluster, 1, 3, down())?;
     let new = old.successor(cluster);
     cluster.instance().resume(3)?;
     let new = new?;
-    eventually("node3's module to kill the old run", SOON, || {
-        Ok((!old.is_running(cluster)?).then_some(()))
+    let ended_at: f64 = eventually("node3's module to kill the old run", SOON, || {
+        Ok(cluster.sh(3, &format!("cat {ENDED_AT} 2>/dev/null; :"))?.parse().ok())
     })?;
-    let survived = uptime(cluster)? - paused_at;
+    ensure!(!old.is_running(cluster)?, "the service runs on node3 and node{}", new.node);
+    let survived = ended_at - paused_at;
     println!("the old run has survived for at most {survived:.1} s");
     // At a time scale of 4, the lease had at least 14 s left.
     ensure!(survived < 12.0, "the old run has lasted until the lease expired");
