@@ -20,7 +20,7 @@ use crate::cluster::record::fit::Demand;
 use crate::cluster::record::life::Event;
 use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
-use crate::cluster::requests::{ResumeJob, Resumption, TakeOver};
+use crate::cluster::requests::{ForgetJob, ResumeJob, Resumption, TakeOver};
 use crate::cluster::Cluster;
 use crate::job::lifecycle::{end, failure};
 use crate::job::logs::held;
@@ -32,7 +32,7 @@ use holon_api::request::Restart;
 use holon_checkpoint_file::{Content, Reader, Writer};
 use parking_lot::Mutex;
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
+use std::sync::{mpsc, Arc};
 use std::time::{Duration, Instant};
 
 const JOB: u32 = 900_007;
@@ -43,6 +43,8 @@ struct Nodes {
     all: Vec<Arc<Checkpoints>>,
     /// The requests that are lost, by their receiver and the start of their name.
     lost: Arc<Mutex<Vec<(u32, &'static str)>>>,
+    /// The cleanups that a node has asked another one for.
+    cleanups: mpsc::Receiver<ForgetJob>,
     work: Work,
     /// The software of the next checkpoint.
     trees: Option<Vec<Wanted>>,
@@ -66,9 +68,13 @@ impl Nodes {
             Arc::new(Mutex::new((0..3).map(|slot| (slot, "UpdateJobs")).collect::<Vec<_>>()));
         let mut job = JobRecord { restart: Restart::Exec, ..record(JOB, 0) };
         job.checkpoints.every_ms = Some(60_000);
+        let (asked, cleanups) = mpsc::channel();
         for (from, it) in (0..).zip(&all) {
-            let (all, lost) = (all.clone(), lost.clone());
+            let (all, lost, asked) = (all.clone(), lost.clone(), asked.clone());
             let deliver = move |to: u32, request: &[u8], blob: &[u8]| {
+                if let Some(json) = request.strip_prefix(b"ForgetJob\n") {
+                    let _ = asked.send(serde_json::from_slice(json).expect("valid"));
+                }
                 if lost.lock().iter().any(|it| it.0 == to && request.starts_with(it.1.as_bytes())) {
                     return Err(CallError::Down);
                 }
@@ -83,7 +89,7 @@ impl Nodes {
                 state.mark_synced(peer);
             }
         }
-        Self { all, lost, work: Work::default(), trees: None, _directories: directories }
+        Self { all, lost, cleanups, work: Work::default(), trees: None, _directories: directories }
     }
 
     fn cluster(&self, slot: usize) -> &Arc<Cluster> {
@@ -561,6 +567,17 @@ fn after_a_takeover_neither_a_rival_nor_the_old_home_succeeds() {
     failure::claim(&nodes.all[2].jobs, &rival).expect_err("the run is taken");
     nodes.store(b"later").expect_err("the others have a later run");
     assert_eq!([nodes.job(1), nodes.job(2)], [first.clone(), first]);
+}
+
+#[test]
+fn a_failed_claim_spares_the_run_that_a_rival_may_have_started() {
+    let nodes = Nodes::new();
+    nodes.power_off(0);
+    nodes.lost.lock().push((1, "AppendLog"));
+    let loser = nodes.job(2).next_run(2, None);
+    failure::claim(&nodes.all[2].jobs, &loser).expect_err("no majority has accepted it");
+    let cleanup = nodes.cleanups.recv_timeout(ACTION_TIME).expect("asked for");
+    assert_eq!(cleanup.restarts, loser.restarts() - 1);
 }
 
 #[test]

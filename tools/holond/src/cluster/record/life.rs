@@ -131,6 +131,8 @@ pub(crate) enum Event {
     Fenced,
     /// The home could not start it, and leaves a restartable job to any node.
     Abandoned,
+    /// The same, because its claim was not accepted. A rival may have started a run of this number.
+    Unclaimed,
     /// Its processes are gone, with a reboot of the home or with the target of a move.
     Vanished,
     /// Another node has found that it is over, and cannot be restarted.
@@ -170,6 +172,8 @@ pub(crate) enum Effect {
     Store,
     /// Remove what is left of the run on all nodes.
     CleanUp,
+    /// The same, but on the other nodes only for the runs before it.
+    CleanUpEarlier,
     /// Have a majority store the end, and only then report it.
     Confirm,
     /// Log the event for the end.
@@ -280,6 +284,7 @@ impl JobRecord {
             Event::Terminated { .. }
             | Event::Failed
             | Event::Abandoned
+            | Event::Unclaimed
             | Event::Vanished
             | Event::Forgotten => !state.is_over(),
             Event::StartFailed { .. } | Event::Killed { .. } => state != JobState::Ended,
@@ -322,6 +327,7 @@ impl JobRecord {
             Event::Failed => return self.end_unconfirmed(JobState::Lost),
             Event::Fenced => return self.fence(),
             Event::Abandoned => return self.lose_run(),
+            Event::Unclaimed => return self.lose_claim(),
             Event::Vanished => {
                 let effects = self.lose_run();
                 self.life.0.status = Some(EXIT_NODE_LOST);
@@ -421,6 +427,17 @@ impl JobRecord {
             self.fence()
         } else {
             self.end_unconfirmed(JobState::Lost)
+        }
+    }
+
+    fn lose_claim(&mut self) -> Effects {
+        self.lose_run();
+        match (self.state(), self.is_unconfirmed()) {
+            (JobState::Fenced, _) => {
+                &[Effect::Kill, Effect::Store, Effect::CleanUpEarlier, Effect::Report]
+            }
+            (_, true) => &[Effect::Store, Effect::CleanUpEarlier, Effect::Confirm],
+            (_, false) => &[Effect::Store, Effect::CleanUpEarlier, Effect::Report],
         }
     }
 

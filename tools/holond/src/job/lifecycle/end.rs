@@ -252,10 +252,13 @@ fn perform(jobs: &Arc<Jobs>, record: &JobRecord, effects: Effects, mut reason: O
             Effect::Kill => kill_all(&cgroup::instances_of(job, restarts)),
             Effect::RollBack => restart::roll_back(jobs, record),
             Effect::Store => store::write(&jobs.cluster),
-            Effect::CleanUp => {
+            Effect::CleanUp | Effect::CleanUpEarlier => {
                 held::release_stopped(jobs, record);
                 forget_logged(jobs, job, restarts);
-                jobs.cluster.broadcast(ForgetJob { job, restarts });
+                let spared = u32::from(*effect == Effect::CleanUpEarlier);
+                if let Some(restarts) = restarts.checked_sub(spared) {
+                    jobs.cluster.broadcast(ForgetJob { job, restarts });
+                }
             }
             Effect::Confirm => _ = report::confirm(jobs, job, reason.take()),
             Effect::Report => report::note_event(jobs, record, reason.take()),

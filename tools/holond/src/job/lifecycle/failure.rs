@@ -103,7 +103,7 @@ pub(crate) fn claim(jobs: &Arc<Jobs>, record: &JobRecord) -> Result<(), ApiError
             let cause = condition::defect(&jobs.cluster).unwrap_or_else(|| why.to_string());
             let cause = format!("on {}: {cause}", jobs.node.name());
             jobs.cluster.state().jobs.note_failed_claim(record, cause);
-            end::handle(jobs, (job, record.restarts()), Event::Abandoned, Some(why.to_string()));
+            end::handle(jobs, (job, record.restarts()), Event::Unclaimed, Some(why.to_string()));
         }
         refuse(&why.to_string())
     })

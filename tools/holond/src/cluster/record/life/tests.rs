@@ -34,7 +34,7 @@ fn expected(event: &Event) -> (&'static str, &'static str) {
         Event::Terminated { .. } | Event::Forgotten => both("eee---"),
         Event::Failed => both("lll---"),
         Event::Fenced => both("ff----"),
-        Event::Abandoned | Event::Vanished => ("lll---", "ffl---"),
+        Event::Abandoned | Event::Unclaimed | Event::Vanished => ("lll---", "ffl---"),
         Event::GivenUp => both("lll--l"),
         Event::Homeless | Event::MoveClosed => both("fff--f"),
         Event::Revoked => both("eee--e"),
@@ -63,6 +63,7 @@ fn events() -> Vec<Event> {
         Event::Failed,
         Event::Fenced,
         Event::Abandoned,
+        Event::Unclaimed,
         Event::Vanished,
         Event::GivenUp,
         Event::Homeless,
@@ -149,11 +150,12 @@ fn every_pair_of_state_and_event() {
 fn check_effects(before: &JobRecord, after: &JobRecord, effects: Effects) {
     let case = format!("{:?} to {:?}: {effects:?}", before.state(), after.state());
     let has = |effect| effects.contains(&effect);
-    let order = [Effect::Kill, Effect::Store, Effect::CleanUp, Effect::Confirm, Effect::Report];
+    let clean_up = if has(Effect::CleanUp) { Effect::CleanUp } else { Effect::CleanUpEarlier };
+    let order = [Effect::Kill, Effect::Store, clean_up, Effect::Confirm, Effect::Report];
     assert!(order.iter().filter(|it| has(**it)).eq(effects), "{case}");
-    assert!(!has(Effect::CleanUp) || has(Effect::Store) && after.state().is_over(), "{case}");
+    assert!(!has(clean_up) || has(Effect::Store) && after.state().is_over(), "{case}");
     assert!(!has(Effect::Report) || !after.is_unconfirmed(), "{case}");
-    assert_eq!(has(Effect::Kill), has(Effect::CleanUp) && after.state() == Fenced, "{case}");
+    assert_eq!(has(Effect::Kill), has(clean_up) && after.state() == Fenced, "{case}");
     let is_hidden = after.is_unconfirmed() && !before.is_unconfirmed();
     assert_eq!(has(Effect::Confirm), is_hidden, "{case}");
     assert!(after.restarts() >= before.restarts(), "{case}");
