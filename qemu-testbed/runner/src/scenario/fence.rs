@@ -225,7 +225,8 @@ fn paused(cluster: &mut Cluster) -> Result<()> {
     let old = Service::start(cluster, 3)?;
     // The node notes the time itself, because it can be slow to answer after the pause.
     let watch = format!("tail -s 0.2 --pid {} -f /dev/null; {UPTIME} >{ENDED_AT}", old.pid);
-    cluster.sh(3, &format!("rm -f {ENDED_AT}; systemd-run -p Type=exec sh -c {}", quote(&watch)))?;
+    cluster
+        .sh(3, &format!("rm -f {ENDED_AT}; systemd-run -p Type=exec sh -c {}", quote(&watch)))?;
     // Otherwise the daemon would end the old run when it learns of the new one.
     signal_daemon(cluster, 3, "STOP")?;
     let paused_at: f64 = cluster.sh(3, UPTIME)?.parse()?;
