@@ -164,12 +164,15 @@ impl JobRecord {
     /// reused number. A later run wins over an earlier one. At equal revisions `Ended` wins,
     /// because a home that lost its last changes in a power failure reuses revisions. For the same
     /// reason, its report that it has stopped a run wins over its own record of that live run.
+    /// A run that has started was granted, so it also wins over the failed claim of a rival.
     pub(crate) fn is_newer_than(&self, other: &Self) -> bool {
         let order = |r: &Self| (r.restarts(), r.revision(), r.state() == JobState::Ended);
         let has_stopped =
             self.state() == JobState::Fenced && !other.state().is_over() && self.home == other.home;
+        let has_started = matches!(self.state(), JobState::Running | JobState::Finishing);
+        let has_won = has_started && other.state() == JobState::Fenced && self.home != other.home;
         match self.started.cmp(&other.started) {
-            Ordering::Equal if has_stopped => order(self) >= order(other),
+            Ordering::Equal if has_stopped || has_won => order(self) >= order(other),
             Ordering::Equal => order(self) > order(other),
             later => later == Ordering::Greater,
         }

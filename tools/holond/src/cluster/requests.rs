@@ -59,7 +59,7 @@ pub(crate) enum Resumption {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ForgetJob {
     pub(crate) job: u32,
-    /// The last run to clean up. Later runs are not affected.
+    /// The last run to clean up. Later runs are not affected, and a home refuses its live run.
     pub(crate) restarts: u32,
 }
 request!(ForgetJob => ());

@@ -136,6 +136,6 @@ fn register(jobs: &Arc<Jobs>) {
     handlers.add(jobs, |jobs, TakeOver { record }, _| failure::taken_over(jobs, record));
     handlers.add(jobs, |jobs, ForgetJob { job, restarts }, _| {
         let failed = |error| ApiError::new(Code::Failure, "cannot end the job", error);
-        end::forget(jobs, job, restarts).map_err(failed)
+        end::forget_for_peer(jobs, job, restarts).map_err(failed)
     });
 }

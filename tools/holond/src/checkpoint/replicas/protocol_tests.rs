@@ -581,6 +581,26 @@ fn a_failed_claim_spares_the_run_that_a_rival_may_have_started() {
 }
 
 #[test]
+fn the_winner_of_a_claim_outlasts_what_the_loser_says() {
+    let nodes = Nodes::new();
+    nodes.power_off(0);
+    let [first, mut rival] = [1, 2].map(|slot| nodes.job(1).next_run(slot, None));
+    failure::claim(&nodes.all[1].jobs, &first).expect("accepted");
+    let run = first.restarts();
+    assert!(end::handle(&nodes.all[1].jobs, (JOB, run), Event::Started { pid: 2 }, None));
+    assert!(rival.note(Event::Fenced));
+    rival.revise(String::new);
+    let winner = nodes.job(1);
+    assert_eq!(winner.revision(), rival.revision());
+    assert!(winner.is_newer_than(&rival) && !rival.is_newer_than(&winner));
+
+    let forget =
+        |restarts| nodes.cluster(2).call(1, &ForgetJob { job: JOB, restarts }, ACTION_TIME);
+    assert!(matches!(forget(run), Err(CallError::Refused(_))));
+    forget(run - 1).expect("an earlier run is cleaned up");
+}
+
+#[test]
 fn the_replica_goes_to_the_best_cpu_that_is_up() {
     let mut nodes = Nodes::new();
     describe(nodes.cluster(0), &["abm aes", "abm", "abm aes"]);

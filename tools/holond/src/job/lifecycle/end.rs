@@ -272,6 +272,21 @@ pub(crate) fn forget(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()
     forget_if(jobs, job, upto, |_| true)
 }
 
+/// Like [`forget`], but refuses if `upto` is a live run of this home, which only the home ends. A
+/// node that has lost the claim to a run would otherwise end the winner's, unnoticed by its record.
+pub(crate) fn forget_for_peer(jobs: &Arc<Jobs>, job: u32, upto: u32) -> anyhow::Result<()> {
+    let is_live = |it: JobRecord| {
+        (it.home, it.restarts()) == (jobs.node.own(), upto) && !it.state().is_over()
+    };
+    let mut is_spared = false;
+    forget_if(jobs, job, upto, |_| {
+        is_spared = jobs.cluster.job(job).is_some_and(is_live);
+        !is_spared
+    })?;
+    anyhow::ensure!(!is_spared, "it is running on {}, which is its home", jobs.node.name());
+    Ok(())
+}
+
 /// Removes the init that was created for an abandoned move of a job's home. Another thread may
 /// already have replaced it with one of the current run, which has a lower number and must stay.
 pub(crate) fn forget_abandoned(jobs: &Arc<Jobs>, init: &InitHandle) {
