@@ -75,6 +75,11 @@ impl Instance {
         self.done(&Request::Resume { node })
     }
 
+    /// Wakes a node that has suspended itself.
+    pub(crate) fn wake(&mut self, node: usize) -> Result<()> {
+        self.done(&Request::Wake { node })
+    }
+
     /// Sets the faults from one node to another.
     pub(crate) fn link(&mut self, from: usize, to: usize, faults: Faults) -> Result<()> {
         self.done(&Request::Link { from, to, faults })

@@ -177,6 +177,8 @@ pub(crate) enum Request {
     Pause { node: usize },
     /// Let it run again.
     Resume { node: usize },
+    /// Wake a node that has suspended itself.
+    Wake { node: usize },
     /// Set the faults from one node to another.
     Link { from: usize, to: usize, faults: Faults },
     /// Drop the frames from and to any MAC address but the nodes' own.

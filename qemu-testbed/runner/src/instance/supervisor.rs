@@ -83,6 +83,7 @@ impl Supervisor {
             Request::Kill { node } => self.kill(node)?,
             Request::Pause { node } => self.set_paused(node, "stop")?,
             Request::Resume { node } => self.set_paused(node, "cont")?,
+            Request::Wake { node } => self.set_paused(node, "system_wakeup")?,
             Request::Link { from, to, faults } => {
                 let (from, to) = (self.index(from)?, self.index(to)?);
                 self.switch.set(from, to, faults)?;

@@ -19,8 +19,6 @@ pub(crate) const ALL: &[Scenario] = &[
 ];
 
 const DROP_IN: &str = "/run/systemd/system/systemd-suspend.service.d";
-/// At a time scale of 4, a failed node is declared dead after 76 s.
-const SLEEP_S: u32 = 90;
 /// Exists while node3 is prepared for a sleep that it does not enter.
 const PREPARED: &str = "/run/prepared-for-sleep";
 const TOML: &str = "/etc/holon/nodes.toml";
@@ -51,11 +49,13 @@ fn suspend(cluster: &mut Cluster) -> Result<()> {
     };
     let (before, reopened) = (losses()?, count(cluster, 3, "node-uncordoned")?);
 
-    let unit = format!(
-        "[Service]\nExecStartPre=rtcwake -m no -s {SLEEP_S}\nExecStartPost=sh {DROP_IN}/mac\n"
-    );
+    let verdicts =
+        || anyhow::Ok(count(cluster, 1, "node-given-up")? + count(cluster, 2, "node-given-up")?);
+    let earlier_verdicts = verdicts()?;
+
+    let unit = format!("[Service]\nExecStartPost=sh {DROP_IN}/mac\n");
     let (unit, mac) = (quote(&unit), quote(RESTORE_MAC));
-    let files = format!("printf %s {unit} >{DROP_IN}/alarm.conf && echo {mac} >{DROP_IN}/mac");
+    let files = format!("printf %s {unit} >{DROP_IN}/mac.conf && echo {mac} >{DROP_IN}/mac");
     cluster.sh(3, &format!("mkdir -p {DROP_IN} && {files} && systemctl daemon-reload"))?;
     cluster.sh(3, "systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl suspend")?;
     // The preparation copies node3's installation, and may take all the time that it is given.
@@ -67,6 +67,10 @@ fn suspend(cluster: &mut Cluster) -> Result<()> {
         ensure!(is_intact && row["home"] != "node3", "while node3 sleeps: {row}");
     }
 
+    eventually("node3 to be declared dead", SOON * 3, || {
+        Ok((verdicts()? > earlier_verdicts).then_some(()))
+    })?;
+    cluster.instance_again()?.wake(3)?;
     eventually("node3 to wake", SOON * 3, || Ok(cluster.sees_up(1, 3).ok()))?;
     cluster.sh(3, &format!("date -s @{}", cluster.sh(1, "date +%s.%N")?))?;
     cluster.sh(3, &format!("rm -r {DROP_IN} && systemctl daemon-reload"))?;
