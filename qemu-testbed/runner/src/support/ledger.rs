@@ -103,7 +103,8 @@ pub(crate) fn is_protected_in(
     test: impl Fn(&Value) -> bool,
 ) -> Result<Value> {
     let mut row = Value::Null;
-    let waited = eventually(&format!("job {job} to be protected"), 2 * SOON, || {
+    // After a takeover, the new replica's node first has to store a whole installation.
+    let waited = eventually(&format!("job {job} to be protected"), 5 * SOON, || {
         row = cluster.json(node, &format!("job show {job}"))?;
         ensure!(row["state"] != "lost" && row["state"] != "ended", "job {job} is over");
         Ok((row["state"] == state && row["unprotected"].is_null() && test(&row)).then_some(()))
