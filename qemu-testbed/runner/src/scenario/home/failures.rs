@@ -47,8 +47,9 @@ fn interrupt(cluster: &Cluster, job: u32, to: usize, step: Step) -> Result<Runni
          until {{ {}; }} 2>/dev/null; do read -rt 0.02 -u 9; done; kill -STOP $daemon",
         step.condition(job)
     );
+    // Before any step, both nodes may have to list their installations, and one to store a tree.
     let watcher =
-        cluster.begin(to, &format!("timeout 200 bash -c {}", crate::process::quote(&wait)))?;
+        cluster.begin(to, &format!("timeout 600 bash -c {}", crate::process::quote(&wait)))?;
     let mover = cluster.begin(SERVER, &format!("clusterctl job move {job} --to node{to}"))?;
     ensure!(watcher.finish()?.status.success(), "the move has not reached the step {step:?}");
     Ok(mover)
