@@ -163,9 +163,8 @@ const ORDER: &[&[Scenario]] = &[
     job::ALL,
     queue::ALL,
     &[long("queue-snakemake", queue::snakemake::run).prepared_by(queue::snakemake::prepare)],
-    // Once its alarm has woken a guest, as in `job-fence-suspended`, it does not stay asleep again.
-    laptop::ALL,
     fence::ALL,
+    laptop::ALL,
     home::ALL,
     service::ALL,
     service_faults::ALL,
