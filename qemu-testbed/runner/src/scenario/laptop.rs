@@ -58,7 +58,7 @@ fn suspend(cluster: &mut Cluster) -> Result<()> {
     let files = format!("printf %s {unit} >{DROP_IN}/mac.conf && echo {mac} >{DROP_IN}/mac");
     cluster.sh(3, &format!("mkdir -p {DROP_IN} && {files} && systemctl daemon-reload"))?;
     cluster.sh(3, "systemd-run --on-active=1 --timer-property=AccuracySec=1 systemctl suspend")?;
-    // The preparation copies node3's installation, and may take all the time that it is given.
+    // The preparation copies node3's installation to other nodes, and may take ten minutes.
     eventually("node3 to sleep", SOON * 10, || Ok(cluster.sees_up(1, 2).ok()))?;
     let row = |job: u32| cluster.json(1, &format!("job show {job}"));
     for job in [guest.0, restartable, service] {
