@@ -3,7 +3,9 @@
 mod world;
 
 use holon_simkit::Rng;
-use sched_migrate::policy::queue::{Change, Pauser, Pressure, Resident, CPU};
+use sched_migrate::policy::queue::{
+    next, Change, Claim, Line, Need, Next, Node, Pauser, Pressure, Reason, Resident, Use, View, CPU,
+};
 use world::{Task, World, MIB};
 
 const RAM: u64 = 720 * MIB;
@@ -55,6 +57,29 @@ fn long_jobs_after_short_ones_crowd_a_node_only_a_little_and_only_once() {
     assert_eq!(world.running_max, 64 + 4);
     world.running_max = 0;
     assert_eq!(world.finished().running_max, 64);
+}
+
+/// The next start on three nodes with two jobs each, when every job uses CPU time at home.
+fn next_beside_work_at_home(cpu: u64, is_settled: bool) -> Next {
+    let (user, need) = (0, Need::default());
+    let node = |slot| Node { slot, cpus: 2, total: RAM, available: RAM, ..Node::default() };
+    let claim = |job| Claim { job, user, node: job / 2, need, is_settled, idle: 0 };
+    let line = Line { home: 0, user, count: 3, since_ms: 0, need, unsettled_max: 9, nodes: 0b111 };
+    let view = View {
+        nodes: (0..3).map(node).collect(),
+        uses: (0..6).map(|job| Use { job, user, node: 0, cpu, memory: 0 }).collect(),
+        claims: (0..6).map(claim).collect(),
+        lines: vec![line],
+    };
+    next(&view, 0)
+}
+
+#[test]
+fn the_work_of_a_jobs_home_frees_no_cpu_elsewhere() {
+    for (cpu, is_settled) in (0..=CPU).flat_map(|cpu| [(cpu, false), (cpu, true)]) {
+        let next = next_beside_work_at_home(cpu, is_settled);
+        assert_eq!(next, Next::Wait(vec![(0, Reason::Cpu)]), "{cpu}%, settled: {is_settled}");
+    }
 }
 
 #[test]

@@ -62,6 +62,21 @@ pub struct Claim {
     pub idle: u64,
 }
 
+impl Claim {
+    /// The part of this use that the job has instead of the CPU that it holds.
+    ///
+    /// On another node, only whole CPUs count, and only after its start. The work of its home is
+    /// no substitute: each node's load is rounded, so a job that counted partly on two nodes could
+    /// count on neither, and its CPU would be given away for as long as it runs.
+    fn replaced_by(&self, used: &Use) -> u64 {
+        match used.node == self.node {
+            true => used.cpu,
+            false if self.is_settled => whole(used.cpu) * CPU,
+            false => 0,
+        }
+    }
+}
+
 /// The jobs of one user that wait on one home. The oldest stands for all of them.
 #[derive(Clone, Copy, Debug)]
 pub struct Line {
@@ -164,7 +179,7 @@ fn whole(cpu: u64) -> u64 {
 #[derive(Default)]
 struct Place {
     node: Node,
-    /// The CPU time of queued jobs, and of everything else.
+    /// The CPU time that queued jobs hold, and that of everything else.
     queued_cpu: u64,
     other_cpu: u64,
     /// The part of the former that goes unused while jobs arrive.
@@ -252,21 +267,22 @@ impl Cluster {
     fn new(view: &View) -> Self {
         let place = |it: &Node| Place { node: *it, other_cpu: it.others, ..Place::default() };
         let mut places = BTreeMap::from_iter(view.nodes.iter().map(|it| (it.slot, place(it))));
-        // For each queued job, its CPU time on all nodes, and its most memory on one.
-        let mut used = BTreeMap::from_iter(view.claims.iter().map(|it| (it.job, (0, 0))));
+        // For each queued job, the CPU time that replaces its claim, and its most memory on a node.
+        let mut used = BTreeMap::from_iter(view.claims.iter().map(|it| (it.job, (it, 0, 0))));
         for it in &view.uses {
             let Some(place) = places.get_mut(&it.node) else { continue };
             *place.cpu.entry(it.user).or_default() += it.cpu;
-            if let Some((cpu, memory)) = used.get_mut(&it.job) {
-                (*cpu, *memory) = (*cpu + it.cpu, it.memory.max(*memory));
-                place.queued_cpu += it.cpu;
+            let mut claimed_cpu = 0;
+            if let Some((claim, cpu, memory)) = used.get_mut(&it.job) {
+                claimed_cpu = claim.replaced_by(it);
+                (*cpu, *memory) = (*cpu + claimed_cpu, it.memory.max(*memory));
                 place.queued_memory += it.memory;
-            } else {
-                place.other_cpu += it.cpu;
             }
+            place.queued_cpu += claimed_cpu;
+            place.other_cpu += it.cpu.saturating_sub(claimed_cpu);
         }
         for it in &view.claims {
-            let (cpu, memory) = used.get(&it.job).copied().unwrap_or_default();
+            let (cpu, memory) = used.get(&it.job).map_or((0, 0), |it| (it.1, it.2));
             let [usual, most] = [it.need.usual, it.need.most].map(|it| it.saturating_sub(memory));
             if let Some(place) = places.get_mut(&it.node) {
                 place.claim(it.user, CPU.saturating_sub(cpu), Need { usual, most }, it.is_settled);
