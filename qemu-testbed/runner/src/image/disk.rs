@@ -21,6 +21,10 @@ const DISK_GB: u32 = 8;
 /// The paths that a lean disk lacks. The module is built in the root itself.
 const TOOLCHAIN: &str = "usr/bin/cargo usr/bin/rust* usr/lib/rustlib usr/src/rustc-* \
     usr/lib/*/librustc_driver* usr/lib/*/libLLVM* usr/lib/*/libclang*";
+/// Removes the sources that only the module's build reads, except two headers that a scenario
+/// checks. They are 40% of the files that a node lists and stores before a job's home can move.
+const WITHOUT_SOURCES: &str = "rm -rf usr/src/rustc-*; find usr/src/linux-headers-* -depth \
+    ! -name prctl.h '(' ! -type d -o -empty ')' -delete";
 
 /// The paths below `/etc/systemd` that are masked. Each unit costs an emulated boot a second or
 /// two, and each generator costs that at every reload too. Scenarios start NFS when they need it.
@@ -41,12 +45,12 @@ const MASKED: &str = "system-generators/nfs-server-generator \
 /// What the guests have on their disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Contents {
-    /// The root without the Rust toolchain, which is over a third of it.
+    /// The root without the Rust toolchain, which is over a third of it, and the kernel's headers.
     Lean,
     /// The whole root.
     #[default]
     Whole,
-    /// The root and the large packages of the long scenarios.
+    /// The root without the kernel's headers, and the large packages of the long scenarios.
     Preloaded,
 }
 
@@ -161,9 +165,9 @@ fn ensure_of(
     key.add_tree(&recipe.join("overlay"))?.add_tree(&recipe.join("init"))?;
     key.add_tree(&recipe.join(initramfs::STALE_INT3))?;
     match contents {
-        Contents::Lean => key.add(TOOLCHAIN),
+        Contents::Lean => key.add(TOOLCHAIN).add(WITHOUT_SOURCES),
         Contents::Whole => &mut key,
-        Contents::Preloaded => key.add(extras::PRELOADED),
+        Contents::Preloaded => key.add(extras::PRELOADED).add(WITHOUT_SOURCES),
     };
     let key = key.add_tree(&public_key)?.finish();
     let dir = place::cache()?.join(format!("image-{key}"));
@@ -212,6 +216,9 @@ fn make(image: &Image) -> Result<()> {
         Contents::Whole => link_without(root, &copy, "")?,
         Contents::Preloaded => extras::preload(root, &copy)?,
     }
+    if image.contents != Contents::Whole {
+        remove_sources(&copy)?;
+    }
     mask_unused(&copy)?;
     write_disk(&copy, "root", &disk)?;
     root::remove(&copy)?;
@@ -232,6 +239,11 @@ pub(super) fn mask_unused(root: &Path) -> Result<()> {
 fn link_without(root: &Path, copy: &Path, patterns: &str) -> Result<()> {
     let script = format!(r#"cp -al "$0" "$1"; cd "$1"; rm -rf {patterns}"#);
     process::output(Command::new("sh").args(["-ec", &script]).arg(root).arg(copy)).map(drop)
+}
+
+/// Applies [`WITHOUT_SOURCES`]. This must not be a root that other images are made of.
+fn remove_sources(root: &Path) -> Result<()> {
+    process::output(Command::new("sh").args(["-ec", WITHOUT_SOURCES]).current_dir(root)).map(drop)
 }
 
 /// Adds what the testbed needs to boot a root and log in: the overlay, the keys and the user.
@@ -331,6 +343,21 @@ mod tests {
         link_without(&root, &copy, TOOLCHAIN)?;
         assert_eq!(files.map(|file| root.join(file).exists()), [true; 3]);
         assert_eq!(files.map(|file| copy.join(file).exists()), [true, false, false]);
+        Ok(())
+    }
+
+    #[test]
+    fn the_example_and_the_checked_headers_outlast_the_other_sources() -> Result<()> {
+        let root = tempfile::tempdir()?;
+        let files = ["zlib-1/a.c", "linux-headers-1/uapi/prctl.h", "linux-headers-1/net/tcp.h"];
+        let files = files.map(|file| root.path().join("usr/src").join(file));
+        for file in &files {
+            fs::create_dir_all(file.parent().context("no parent")?)?;
+            fs::write(file, "")?;
+        }
+        remove_sources(root.path())?;
+        assert_eq!(files.map(|file| file.exists()), [true, true, false]);
+        assert!(!root.path().join("usr/src/linux-headers-1/net").exists());
         Ok(())
     }
 }
