@@ -30,7 +30,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// The test is stopped while its detached job runs, which no hangup would end, and then killed. On
-/// a slow guest, the test may have saved and ended that job before it is stopped.
+/// a slow guest, the test may have saved and ended that job before it is seen or stopped.
 fn killed(cluster: &Cluster) -> Result<()> {
     for _ in 0..ATTEMPTS_MAX {
         if killed_in_time(cluster)? {
@@ -46,9 +46,13 @@ fn killed_in_time(cluster: &Cluster) -> Result<bool> {
     let stop = format!(
         "setsid clusterctl status --test </dev/null >{LOG} 2>&1 & \
          while kill -0 $! && ! pgrep -f '^/[^ ]*clusterctl .* --detached' >/dev/null; do \
-         sleep 0.1; done; kill -STOP $! && echo $!"
+         sleep 0.1; done; if kill -STOP $!; then echo $!; else wait $! || ! cat {LOG} >&2; fi"
     );
     let pid = cluster.sh(1, &stop)?;
+    if pid.is_empty() {
+        eprintln!("testbed: the test has passed before its detached job was seen");
+        return Ok(false);
+    }
     // What was seen above may be the command that starts the job.
     let seen = eventually("the detached job of the test", SOON / 10, || {
         Ok(trial::has_process(cluster, "--detached")?.then_some(()))
