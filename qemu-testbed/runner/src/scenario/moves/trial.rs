@@ -1,6 +1,6 @@
 //! `clusterctl status --test`, with which an administrator tries a new cluster out.
 
-use anyhow::{bail, ensure, Result};
+use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{as_user, eventually, exit, Cluster, SOON};
 use crate::support::network::between;
@@ -9,7 +9,6 @@ use crate::support::trial::{self, Report};
 use crate::switch::Faults;
 
 const UNHEALTHY: i32 = 11;
-const ATTEMPTS_MAX: usize = 6;
 
 /// The test passes beside another job, spares a cordoned node, cleans up when it is killed, and
 /// names a link that drops large packets.
@@ -29,40 +28,24 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     drops_large_packets(cluster)
 }
 
-/// The test is stopped while its detached job runs, which no hangup would end, and then killed. On
-/// a slow guest, the test may have saved and ended that job before it is seen or stopped.
+/// The test is stopped while its detached job runs, which no hangup would end, and then killed.
+/// That job lives only until it is saved, so the test stops when it creates the file for that.
 fn killed(cluster: &Cluster) -> Result<()> {
-    for _ in 0..ATTEMPTS_MAX {
-        if killed_in_time(cluster)? {
-            return Ok(());
-        }
-    }
-    bail!("the test was never stopped while its detached job ran")
-}
-
-fn killed_in_time(cluster: &Cluster) -> Result<bool> {
     const LOG: &str = "/var/tmp/trial.log";
+    const STOP: &str = "strace -D -o /dev/null -P /var/tmp -e inject=open,openat:signal=STOP";
     // In the session of ssh, the stopped process would get SIGHUP at its end.
-    let stop = format!(
-        "setsid clusterctl status --test </dev/null >{LOG} 2>&1 & \
-         while kill -0 $! && ! pgrep -f '^/[^ ]*clusterctl .* --detached' >/dev/null; do \
-         sleep 0.1; done; if kill -STOP $!; then echo $!; else wait $! || ! cat {LOG} >&2; fi"
-    );
-    let pid = cluster.sh(1, &stop)?;
-    if pid.is_empty() {
-        eprintln!("testbed: the test has passed before its detached job was seen");
-        return Ok(false);
-    }
-    // What was seen above may be the command that starts the job.
-    let seen = eventually("the detached job of the test", SOON / 10, || {
+    let start = format!("setsid {STOP} clusterctl status --test </dev/null >{LOG} 2>&1 & echo $!");
+    let pid = cluster.sh(1, &start)?;
+    let seen = eventually("the detached job of the test", SOON * 2, || {
         Ok(trial::has_process(cluster, "--detached")?.then_some(()))
     });
-    let progress = cluster.sh(1, &format!("kill -KILL {pid} && cat {LOG} && rm {LOG}"))?;
+    let progress = cluster.sh(1, &format!("cat {LOG} && rm {LOG}"))?;
+    seen.with_context(|| format!("the test has printed: {progress}"))?;
+    cluster.sh(1, &format!("kill -KILL {pid}"))?;
     ensure!(progress.contains("start node3: skipped"), "it has ignored the cordon: {progress}");
     eventually("the jobs of the killed test to end", SOON, || {
         Ok((!trial::has_process(cluster, "")?).then_some(()))
-    })?;
-    Ok(seen.is_ok())
+    })
 }
 
 fn drops_large_packets(cluster: &mut Cluster) -> Result<()> {
