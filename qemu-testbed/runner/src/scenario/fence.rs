@@ -291,5 +291,9 @@ fn suspended(cluster: &mut Cluster) -> Result<()> {
         })?;
     }
     jobs.into_iter().try_for_each(|job| kill_job(cluster, job))?;
-    (1..=3).try_for_each(|node| cluster.sh(node, &format!("rm -rf {top}")).map(drop))
+    (1..=2).try_for_each(|node| cluster.sh(node, &format!("rm -rf {top}")).map(drop))?;
+    // A guest's second sleep ends within seconds, and a later scenario needs a long one.
+    cluster.kill(3)?;
+    cluster.sees_up(1, 2)?;
+    cluster.start(3)
 }
