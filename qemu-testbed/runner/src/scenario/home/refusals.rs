@@ -64,7 +64,8 @@ fn by_job(cluster: &Cluster) -> Result<()> {
         (portable(MAIN_THREAD_EXITS), "main thread"),
     ];
     for (words, reason) in cases {
-        let job = cluster.run(1, &words)?;
+        // A process that the balancer sends to node2 would look like a remnant of the move.
+        let job = cluster.run(1, &format!("--no-balance {words}"))?;
         let id = cluster.find(1, job, "sleep 1000")?;
         refused(cluster, job, reason)?;
         // An ordinary move shows that the job is not left frozen or tied to its node.
