@@ -294,15 +294,26 @@ fn a_removal_locks_nobody_out() {
 }
 
 /// Files that may be a user's only copy, below `var`.
-const USERS_DATA: [&str; 8] = [
+const USERS_DATA: [&str; 9] = [
     "lib/holon-replaced/1000/1798826564120/files/notes.txt",
     "lib/holon-volumes/redis",
     "lib/holon/carried/45-20270101000000000/cd5538f9/result",
     "lib/holon/checkpoints/7.0.1.42",
     "lib/holon/former-1/carried/3-20270101000000000/cd5538f9/result",
+    "lib/holon/queue/46.waiting",
     "lib/holon/temporary/1000/tmp.tar",
     "log/holon/former-1/job-3.out",
     "log/holon/job-45.out",
+];
+
+/// Files that only Holon needs, below `var/lib/holon`.
+const OWN_STATE: [&str; 6] = [
+    "former-1/wireguard.key",
+    "former-2/jobs.json",
+    "history/1000",
+    "log/journal",
+    "queue/sweeps-1000.json",
+    "wireguard.key",
 ];
 
 /// Runs the script that follows a removal of holond, in a root with Holon's own files and these.
@@ -315,7 +326,7 @@ fn after_postrm(action: &str, data: &[&str]) -> (TempDir, String) {
         std::fs::write(path, text).expect("written");
     };
     write("etc/holon/nodes.toml", "own");
-    for name in ["wireguard.key", "log/journal", "former-1/wireguard.key", "former-2/jobs.json"] {
+    for name in OWN_STATE {
         write(&format!("var/lib/holon/{name}"), "own");
     }
     write("var/log/holon/job-1.out", "");
@@ -358,7 +369,11 @@ fn a_purge_keeps_only_the_data_of_users() {
 fn a_removal_or_an_upgrade_keeps_everything() {
     for action in ["remove", "upgrade"] {
         let (root, _) = after_postrm(action, &USERS_DATA);
-        assert_eq!(find(root.path(), &["-type", "f"]).len(), USERS_DATA.len() + 6, "{action}");
+        assert_eq!(
+            find(root.path(), &["-type", "f"]).len(),
+            USERS_DATA.len() + OWN_STATE.len() + 2,
+            "{action}"
+        );
         assert!(USERS_DATA.iter().all(|path| root.path().join("var").join(path).exists()));
     }
 }
