@@ -47,10 +47,13 @@ impl Report {
     }
 }
 
-/// Checks that the test passes with every check on every node, and leaves no job. The nodes in
-/// `busy` have other jobs, so they must not page. The other nodes need one that lends memory.
+/// Checks that the test passes with every check on every node, and leaves no job or log. The nodes
+/// in `busy` have other jobs, so they must not page. The other nodes need one that lends memory.
 pub(crate) fn passes(cluster: &Cluster, busy: &[usize]) -> Result<()> {
-    let report = Report::of(cluster, 0)?;
+    let logs = || cluster.sh(1, "find /var/log -path '/var/log/holon/*' -user root");
+    let (before, report, after) = (logs()?, Report::of(cluster, 0)?, logs()?);
+    let left = Vec::from_iter(after.lines().filter(|log| before.lines().all(|it| it != *log)));
+    ensure!(left.is_empty(), "the test has left {left:?}");
     for node in 1..=cluster.len() {
         for key in ["version", "kernel", "cpu_model"] {
             let text = report.nodes.get(node - 1).and_then(|it| it[key].as_str());

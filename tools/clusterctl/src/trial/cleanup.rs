@@ -1,4 +1,4 @@
-//! Ends the jobs of a test, even if the test itself is killed.
+//! Ends the jobs of a test and deletes their logs, even if the test itself is killed.
 //!
 //! A child in its own session waits for the end of a pipe from the test, and then kills the jobs
 //! that have the test's prefix. If that child is killed too, attached jobs are hung up, and the
@@ -64,10 +64,23 @@ pub(super) fn run(socket: &Path, prefix: &str, limits: Limits) -> Result<(), Str
         });
         let is_done = result.is_ok() && (is_complete || began.elapsed() >= late);
         if is_done || began.elapsed() >= limits.step() {
-            return result;
+            let all = || ask(Request::JobList { all: true, brief: true });
+            return result.and_then(|()| delete_logs(all()?, prefix));
         }
         std::thread::sleep(limits.scaled(POLL_TIME));
     }
+}
+
+/// A purge would keep these logs as a user's data. Only jobs with their home here have one.
+fn delete_logs(reply: Reply, prefix: &str) -> Result<(), String> {
+    let Reply::Jobs(list) = reply else { return Err(odd_reply(&reply)) };
+    let ours = list.items.iter().filter(|it| is_of_test(it, prefix));
+    ours.filter_map(|it| it.output.as_ref()).try_for_each(|log| match std::fs::remove_file(log) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(format!("cannot delete {log}: {error}"))
+        }
+        _ => Ok(()),
+    })
 }
 
 #[cfg(test)]
