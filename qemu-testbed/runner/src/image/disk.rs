@@ -21,10 +21,11 @@ const DISK_GB: u32 = 8;
 /// The paths that a lean disk lacks. The module is built in the root itself.
 const TOOLCHAIN: &str = "usr/bin/cargo usr/bin/rust* usr/lib/rustlib usr/src/rustc-* \
     usr/lib/*/librustc_driver* usr/lib/*/libLLVM* usr/lib/*/libclang*";
-/// Removes the sources that only the module's build reads, except two headers that a scenario
-/// checks. They are 40% of the files that a node lists and stores before a job's home can move.
+/// Removes the sources that only the module's build reads. They are 40% of the files that a node
+/// lists before a job's home can move. A scenario reads `prctl.h`, and `holond check` looks for
+/// `Module.symvers`.
 const WITHOUT_SOURCES: &str = "rm -rf usr/src/rustc-*; find usr/src/linux-headers-* -depth \
-    ! -name prctl.h '(' ! -type d -o -empty ')' -delete";
+    ! -name prctl.h ! -name Module.symvers '(' ! -type d -o -empty ')' -delete";
 
 /// The paths below `/etc/systemd` that are masked. Each unit costs an emulated boot a second or
 /// two, and each generator costs that at every reload too. Scenarios start NFS when they need it.
