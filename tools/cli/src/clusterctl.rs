@@ -280,7 +280,7 @@ pub struct TestProcessArgs {
     /// Wait for SIGUSR1 instead of input
     #[arg(long)]
     pub detached: bool,
-    /// At the end of the input, kill root's jobs whose names start with PREFIX
+    /// When the input ends, kill root's jobs whose names start with PREFIX, and delete their logs
     #[arg(long, value_name = "PREFIX", value_parser = NonEmptyStringValueParser::new())]
     pub clean_up: Option<String>,
 }

@@ -71,7 +71,7 @@ pub(super) fn run(socket: &Path, prefix: &str, limits: Limits) -> Result<(), Str
     }
 }
 
-/// A purge would keep these logs as a user's data. Only jobs with their home here have one.
+/// A purge would keep these logs as a user's data. The test's detached jobs have their home here.
 fn delete_logs(reply: Reply, prefix: &str) -> Result<(), String> {
     let Reply::Jobs(list) = reply else { return Err(odd_reply(&reply)) };
     let ours = list.items.iter().filter(|it| is_of_test(it, prefix));
