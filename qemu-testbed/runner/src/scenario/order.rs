@@ -36,14 +36,15 @@ pub(crate) const MIXED: &[Scenario] = &[
     long("move-cpus", moves::cpus::run),
     long("move-cpus-set", moves::cpu_sets::run),
     runtime::listed(long("runtime-cpus-newer", runtime::cpus::towards_newer)),
-    soak::SHORT,
-    soak::LONG,
 ];
 
 /// Scenarios for a cluster in which no node has all features of another.
 pub(crate) const TRIO: &[Scenario] = &[
     long("build-cpus", build::on_different_cpus),
     runtime::listed(long("runtime-cpus-other", runtime::cpus::among_the_trio)),
+    // Only here may a job from any of the unlike CPUs run on all of them.
+    soak::SHORT,
+    soak::LONG,
 ];
 
 /// Scenarios for plain Debian machines, on which they install and remove Holon themselves.
