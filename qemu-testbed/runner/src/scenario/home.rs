@@ -77,6 +77,8 @@ fn drain(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(1, &format!("clusterctl job move {job} --to node{node}"))?;
         keepers.push(job);
     }
+    // Linux drops a closed socket with unsent data after five minutes, which a slow drain outlasts.
+    cluster.sh(1, "echo 100 >/proc/sys/net/ipv4/tcp_orphan_retries")?;
     let worker = Worker::start(cluster, "", "")?;
     // The build must still be running in the drain, and some of the sockets have timeouts.
     let project = Project::shared(cluster)?;
