@@ -124,6 +124,12 @@ impl Account {
             if *gid != self.gid && gid_here.is_none() && name_here.is_none() {
                 return None;
             }
+            // A job can take such a group to another node, and start a job there that comes back.
+            // The group then has no name on that home, but grants its member here nothing new.
+            let is_member = || account(&self.name).is_ok_and(|it| it.groups.contains(gid));
+            if name.is_none() && is_named && is_member() {
+                return None;
+            }
             Named { kind: "group", name, number: *gid }.differs(gid_here, name_here, home, here)
         })
     }
@@ -259,6 +265,24 @@ mod tests {
             Account { group_names: Some(Vec::new()), ..nameless },
             "group 0 has no name on a and is root on b",
         );
+    }
+
+    #[test]
+    fn a_group_without_a_name_at_home_is_accepted_only_from_its_members() {
+        let root = account("root").expect("everywhere");
+        let why = |gid| {
+            let (groups, group_names) = (vec![gid], Some(Vec::new()));
+            Account { gid: 4_000_123, groups, group_names, ..root.clone() }.stranger("a", "b")
+        };
+        assert_eq!(why(0), None);
+        let foreign = (1..100).find(|it| group_name(*it).is_some() && !root.groups.contains(it));
+        assert!(why(foreign.expect("another group")).is_some_and(|it| it.contains("has no name")));
+        // The account of a mere number is in the group of that number, but is no member of it.
+        let is_only_a_group =
+            |id: &u32| group_name(*id).is_some() && user_name(*id) == id.to_string();
+        let id = (1..1000).find(is_only_a_group).expect("a group such as kmem");
+        let nameless = account(&id.to_string()).expect("a number is enough");
+        assert!(Account { group_names: Some(Vec::new()), ..nameless }.stranger("a", "b").is_some());
     }
 
     #[test]
