@@ -9,6 +9,7 @@ use super::settings::Limits;
 use crate::{client, job, sys};
 use holon_api::request::{Reply, Request};
 use holon_api::rows::JobRow;
+use holon_filetree::discard::remove_own;
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::process::{Child, Stdio};
@@ -75,12 +76,8 @@ pub(super) fn run(socket: &Path, prefix: &str, limits: Limits) -> Result<(), Str
 fn delete_logs(reply: Reply, prefix: &str) -> Result<(), String> {
     let Reply::Jobs(list) = reply else { return Err(odd_reply(&reply)) };
     let ours = list.items.iter().filter(|it| is_of_test(it, prefix));
-    ours.filter_map(|it| it.output.as_ref()).try_for_each(|log| match std::fs::remove_file(log) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(format!("cannot delete {log}: {error}"))
-        }
-        _ => Ok(()),
-    })
+    ours.filter_map(|it| it.output.as_ref())
+        .try_for_each(|log| remove_own(log).map_err(|why| format!("cannot delete {log}: {why}")))
 }
 
 #[cfg(test)]
