@@ -24,7 +24,7 @@ const TOOLCHAIN: &str = "usr/bin/cargo usr/bin/rust* usr/lib/rustlib usr/src/rus
 /// Removes the sources that only the module's build reads. They are 40% of the files that a node
 /// lists before a job's home can move. A scenario reads `prctl.h`, and `holond check` looks for
 /// `Module.symvers`.
-const WITHOUT_SOURCES: &str = "rm -rf usr/src/rustc-*; find usr/src/linux-headers-* -depth \
+const REMOVE_SOURCES: &str = "rm -rf usr/src/rustc-*; find usr/src/linux-headers-* -depth \
     ! -name prctl.h ! -name Module.symvers '(' ! -type d -o -empty ')' -delete";
 
 /// The paths below `/etc/systemd` that are masked. Each unit costs an emulated boot a second or
@@ -46,12 +46,12 @@ const MASKED: &str = "system-generators/nfs-server-generator \
 /// What the guests have on their disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Contents {
-    /// The root without the Rust toolchain, which is over a third of it, and the kernel's headers.
+    /// The root without the kernel's headers and the Rust toolchain, which is over a third of it.
     Lean,
     /// The whole root.
     #[default]
     Whole,
-    /// The root without the kernel's headers, and the large packages of the long scenarios.
+    /// The root with the large packages of the long scenarios, but without the kernel's headers.
     Preloaded,
 }
 
@@ -166,9 +166,9 @@ fn ensure_of(
     key.add_tree(&recipe.join("overlay"))?.add_tree(&recipe.join("init"))?;
     key.add_tree(&recipe.join(initramfs::STALE_INT3))?;
     match contents {
-        Contents::Lean => key.add(TOOLCHAIN).add(WITHOUT_SOURCES),
+        Contents::Lean => key.add(TOOLCHAIN).add(REMOVE_SOURCES),
         Contents::Whole => &mut key,
-        Contents::Preloaded => key.add(extras::PRELOADED).add(WITHOUT_SOURCES),
+        Contents::Preloaded => key.add(extras::PRELOADED).add(REMOVE_SOURCES),
     };
     let key = key.add_tree(&public_key)?.finish();
     let dir = place::cache()?.join(format!("image-{key}"));
@@ -242,9 +242,9 @@ fn link_without(root: &Path, copy: &Path, patterns: &str) -> Result<()> {
     process::output(Command::new("sh").args(["-ec", &script]).arg(root).arg(copy)).map(drop)
 }
 
-/// Applies [`WITHOUT_SOURCES`]. This must not be a root that other images are made of.
+/// Applies [`REMOVE_SOURCES`]. This must not be a root that other images are made of.
 fn remove_sources(root: &Path) -> Result<()> {
-    process::output(Command::new("sh").args(["-ec", WITHOUT_SOURCES]).current_dir(root)).map(drop)
+    process::output(Command::new("sh").args(["-ec", REMOVE_SOURCES]).current_dir(root)).map(drop)
 }
 
 /// Adds what the testbed needs to boot a root and log in: the overlay, the keys and the user.

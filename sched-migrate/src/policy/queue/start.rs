@@ -63,9 +63,9 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// The part of this use that the job has instead of the CPU that it holds.
+    /// How much of this CPU time counts instead of the CPU that is reserved for the job.
     ///
-    /// On another node, only whole CPUs count, and only after its start. The work of its home is
+    /// On another node, only whole CPUs count, and only once it is settled. Its home's work is
     /// no substitute: each node's load is rounded, so a job that counted partly on two nodes could
     /// count on neither, and its CPU would be given away for as long as it runs.
     fn replaced_by(&self, used: &Use) -> u64 {
