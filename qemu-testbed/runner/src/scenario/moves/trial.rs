@@ -32,15 +32,18 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
 /// That job lives only until it is saved, so the test stops when it creates the file for that.
 fn killed(cluster: &Cluster) -> Result<()> {
     const LOG: &str = "/var/tmp/trial.log";
-    const STOP: &str = "strace -D -o /dev/null -P /var/tmp -e inject=open,openat:signal=STOP";
+    const TRACE: &str = "/var/tmp/trial.trace";
+    let stop = format!("strace -D -o {TRACE} -P /var/tmp -e inject=open,openat:signal=STOP");
     // In the session of ssh, the stopped process would get SIGHUP at its end.
-    let start = format!("setsid {STOP} clusterctl status --test </dev/null >{LOG} 2>&1 & echo $!");
+    let start = format!("setsid {stop} clusterctl status --test </dev/null >{LOG} 2>&1 & echo $!");
     let pid = cluster.sh(1, &start)?;
-    let seen = eventually("the detached job of the test", SOON * 2, || {
-        Ok(trial::has_process(cluster, "--detached")?.then_some(()))
+    let stopped = eventually("the test to stop", SOON * 2, || {
+        let trace = cluster.sh(1, &format!("cat {TRACE} || :"))?;
+        Ok(trace.contains("stopped by SIGSTOP").then_some(()))
     });
-    let progress = cluster.sh(1, &format!("cat {LOG} && rm {LOG}"))?;
-    seen.with_context(|| format!("the test has printed: {progress}"))?;
+    let progress = cluster.sh(1, &format!("cat {LOG} && rm -f {LOG} {TRACE}"))?;
+    stopped.with_context(|| format!("the test has printed: {progress}"))?;
+    ensure!(trial::has_process(cluster, "--detached")?, "it has stopped elsewhere: {progress}");
     cluster.sh(1, &format!("kill -KILL {pid}"))?;
     ensure!(progress.contains("start node3: skipped"), "it has ignored the cordon: {progress}");
     eventually("the jobs of the killed test to end", SOON, || {
