@@ -21,7 +21,8 @@ Report = dict[str, str]
 FILES = "<deck 5<deck"
 CALLER = "prlimit --nofile=500 nice nohup"
 
-# A value for each option of `run`. Those that share an entry are tried together.
+# A value for each option of `run`. Those that share an entry are tried together. A unit test in
+# same.rs fails if one is missing.
 OPTIONS = [
     "--env ADDED=1 --env-file variables --cwd /usr --memory 200M --cpus 1 --name probe",
     "--balance --node-cpus --trace trace.json --trace-interval 1s --restart exec --accept-loss",
@@ -37,8 +38,6 @@ OPTIONS = [
     "--via user@127.0.0.1",
     "--uid user",
 ]
-# These concern only the client.
-OF_THE_CLIENT = {"--help", "--output", "--socket"}
 IMPLIED = {"--detach": "-d", "--queue": "-d", "--tty": "-t", "--portable": "-d portable",
            "--checkpoint-every": "-d portable", "--may-leave": "-d portable"}
 
@@ -155,17 +154,6 @@ def moved() -> None:
         compare(plain, parse(output, 1), f"odd moved {options}")
 
 
-def check_options() -> None:
-    """Fails if `run` has an option that is not tried. A service is not meant to be plain."""
-    sections = re.split(r"^(\S.*):$", sh("clusterctl run --help"), flags=re.MULTILINE)
-    texts = (text for title, text in zip(sections[1::2], sections[2::2], strict=True)
-             if title != "Services")
-    known = set(re.findall(r"^ {2,6}(?:-\w, )?(--[\w-]+)", "".join(texts), re.MULTILINE))
-    tried = {word for it in OPTIONS for word in it.split() if word.startswith("--")}
-    missing = known - OF_THE_CLIENT - tried
-    assert not missing, f"add to OPTIONS: {missing}"
-
-
 def main() -> None:
     check_reference(Path(__file__).with_name("inheritance.md").read_text())
     with directory(), login.account():
@@ -174,7 +162,7 @@ def main() -> None:
         user("echo cards >deck; echo ADDED=2 >variables; : >/tmp/about; "
              "printf 'StrictHostKeyChecking no\\nKexAlgorithms curve25519-sha256\\n' "
              ">~/.ssh/config; chmod 600 ~/.ssh/config")
-        for part in (by_starter, by_option, moved, check_options):
+        for part in (by_starter, by_option, moved):
             began = time.monotonic()
             try:
                 part()

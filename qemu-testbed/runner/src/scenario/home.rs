@@ -20,7 +20,7 @@ use crate::support::upgrades::build_other_release;
 
 pub(crate) const ALL: &[Scenario] = &[
     long("home-move", move_and_return),
-    quick("home-displaced-return", |cluster| with_nfs(cluster, SERVER, displaced::round_trip)),
+    long("home-displaced-return", |cluster| with_nfs(cluster, SERVER, displaced::round_trip)),
     long("home-displaced-limits", displaced::limits),
     long("home-displaced-interrupted", displaced::interrupted),
     long("home-displaced-power-cut", |cluster| with_nfs(cluster, SERVER, displaced::power_cut)),
@@ -44,7 +44,8 @@ pub(crate) const ALL: &[Scenario] = &[
     long("home-drain", |cluster| with_nfs(cluster, SERVER, drain)),
     long("home-daemon-killed", |cluster| with_nfs(cluster, SERVER, failures::daemons)),
     long("home-node-killed", |cluster| with_nfs(cluster, SERVER, failures::nodes)),
-    quick("carry-results", carried::results),
+    long("carry-results", carried::results),
+    quick("carry-conflict", carried::conflict),
     long("carry-directory", carried::directory),
     long("carry-kept", carried::kept),
     long("carry-full-disk", carried::full_disk),

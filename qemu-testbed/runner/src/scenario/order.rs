@@ -71,7 +71,8 @@ const ORDER: &[&[Scenario]] = &[
         quick("move-signals", moves::waits::signals),
         long("move-pipeline", moves::waits::pipeline),
         long("move-refused", moves::refused::run),
-        quick("move-trial", moves::trial::run),
+        quick("move-trial", moves::trial::passes),
+        long("move-trial-faults", moves::trial::faults),
         long("refused-by-target", refused::by_target),
         long("refused-by-state", refused::by_state),
         long("rights-kept", rights::kept),
@@ -155,11 +156,11 @@ const ORDER: &[&[Scenario]] = &[
     address::ALL,
     terminal::ALL,
     via::ALL,
-    &[quick("lend-result", lend::result).alike()],
+    &[long("lend-result", lend::result).alike()],
     &[long("lend-power-cut", lend::power_cut)],
     &[long("lend-limits", lend::limits).alike()],
     &[long("lend-home", lend_home::run)],
-    &[quick("store-round-trip", store::round_trip)],
+    &[long("store-round-trip", store::round_trip)],
     &[long("store-copies", store::run)],
     job::ALL,
     queue::ALL,
@@ -190,7 +191,7 @@ const ORDER: &[&[Scenario]] = &[
     ],
     &[
         long("checkpoint-file", exported::file),
-        quick("checkpoint-file-kinds", exported::kinds),
+        long("checkpoint-file-kinds", exported::kinds),
         long("checkpoint-restorable", exported::restorable),
         long("checkpoint-changes", exported::changes),
         long("checkpoint-save", saving::run),
@@ -229,7 +230,7 @@ const ORDER: &[&[Scenario]] = &[
     software::ALL,
     &[
         quick("upgrade-state", upgrade_state::run),
-        quick("upgrade-answers", upgrade::answers::compare).alike(),
+        long("upgrade-answers", upgrade::answers::compare).alike(),
         long("upgrade-record-0-2-0", |it| upgrade::answers::make_record(it, V0_2_0))
             .alike()
             .prepared_by(|| released::packages(V0_2_0).map(drop)),

@@ -17,7 +17,7 @@ use crate::support::scripts::{play, script};
 /// In the order in which they run.
 pub(crate) const ALL: &[Scenario] = &[
     quick("same-about-itself", about_itself),
-    quick("same-as-plain", as_plain),
+    long("same-as-plain", as_plain),
     long("same-streams", streams),
     long("same-job-control", |cluster| play(cluster, "plain/control.py")),
     long("same-report", report::all_fields),
@@ -144,4 +144,30 @@ fn same(before: &Look, now: &Look) -> Result<()> {
     });
     ensure!(differing.is_empty(), "{}", told.collect::<Vec<_>>().join("\n"));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_comparison_with_the_plain_command_tries_every_option_of_run() -> Result<()> {
+        let path = place::repo().join("qemu-testbed/scenario/plain/compare.py");
+        let source = std::fs::read_to_string(path)?;
+        let (_, rest) = source.split_once("\nOPTIONS = [").context("no OPTIONS")?;
+        let (list, _) = rest.split_once("\n]").context("OPTIONS has no end")?;
+        let tried = Vec::from_iter(list.split([' ', '"']).filter_map(|it| it.strip_prefix("--")));
+        let mut root = holon_cli::clusterctl::command();
+        root.build();
+        let options = root.find_subcommand("run").context("no run")?.get_arguments();
+        // A service is not meant to resemble the plain command.
+        let options =
+            options.filter(|it| !it.is_hide_set() && it.get_help_heading() != Some("Services"));
+        let mut missing = Vec::from_iter(options.filter_map(clap::Arg::get_long));
+        missing.retain(|it| !tried.contains(it));
+        missing.sort_unstable();
+        // These concern only the client.
+        assert_eq!(missing, ["help", "output"], "add any other one to OPTIONS");
+        Ok(())
+    }
 }

@@ -16,7 +16,7 @@ const FILES: &[&str] = &["files-", "places-"];
 const TRANSPORT: &[&str] = &["hand-off-", "impostor", "attacker", "bad-input", "busy-node"];
 const REMOTE_FILES: &[&str] = &["remote-files", "terminal-", "move-pipeline", "sockets-move"];
 const BALANCE: &[&str] = &["balance-", "place-"];
-const JOBS: &[&str] = &["job-", "limits-", "trust-"];
+const JOBS: &[&str] = &["job-", "limits-", "trust-", "same-as-plain"];
 const CPUS: &[&str] = &["move-cpus", "build-cpus", "runtime-cpus-"];
 const REGISTERS: &[&str] = &["move-", "same-", "runtime-cpus-"];
 
@@ -102,8 +102,9 @@ const AREAS: &[(&str, &[&str])] = &[
     ("sched-migrate/src/guard", &["balance-", "sockets-move", "sockets-cases"]),
     ("sched-migrate/src/policy/", BALANCE),
     ("sched-migrate/src/policy/services", &["service-placement"]),
+    ("tools/api/src/", &["job-", "service-file", "upgrade-answers"]),
     ("tools/clusterctl/pkg/", &["queue-snakemake"]),
-    ("tools/clusterctl/src/", &["job-", "drain"]),
+    ("tools/clusterctl/src/", &["job-", "drain", "same-as-plain", "upgrade-answers"]),
     ("tools/clusterctl/src/ssh/key", &["via-keys"]),
     ("tools/clusterctl/src/login", &["balance-login-"]),
     ("tools/holond/src/attach/", JOBS),

@@ -2,8 +2,6 @@
 //!
 //! The scripts in `qemu-testbed/scenario/family` generate, compare and reduce the families.
 
-use std::ops::Range;
-
 use anyhow::{ensure, Result};
 
 use crate::support::cluster::Cluster;
@@ -12,27 +10,23 @@ use crate::support::scripts::script;
 use crate::support::soak;
 use crate::ui;
 
-/// The seeds of the quick scenario. Each begins with another kind of descriptor.
-const FEW: Range<u64> = 0..20;
+/// The quick scenario's seeds are too few for every rare case to occur.
+const FEW: &str = "--seeds 0-3";
 /// How many seeds the long scenario runs: the first so many with `--seed 1`, and so on.
 const PART: u64 = 40;
 const SOAK_PART: u64 = 100;
 
 pub(crate) const ALL: &[Scenario] = &[
-    quick("balance-family", |cluster| search(cluster, FEW)),
+    quick("balance-family", |cluster| drive(cluster, FEW)),
     long("balance-families", |cluster| {
         let part = if soak::is_on() { SOAK_PART } else { PART };
         let first = cluster.seed().saturating_sub(1) * part;
-        search(cluster, first..first + part)
+        drive(cluster, &format!("--seeds {first}-{} --complete", first + part - 1))
     }),
     long("balance-families-found", |cluster| {
         drive(cluster, "--replay-file /var/tmp/family/found.txt")
     }),
 ];
-
-fn search(cluster: &Cluster, seeds: Range<u64>) -> Result<()> {
-    drive(cluster, &format!("--seeds {}-{} --complete", seeds.start, seeds.end - 1))
-}
 
 fn drive(cluster: &Cluster, options: &str) -> Result<()> {
     let words = format!("family/driver.py {options}");

@@ -5,9 +5,14 @@ use anyhow::{ensure, Result};
 use crate::support::cluster::Cluster;
 use crate::support::scripts::play;
 
-/// Results end up in the original directory, or can be fetched if the user has changed a file.
+/// Results end up in the original directory.
 pub(super) fn results(cluster: &mut Cluster) -> Result<()> {
-    play(cluster, "checkpoint/carry.py write_back conflict")
+    play(cluster, "checkpoint/carry.py write_back")
+}
+
+/// A file that the user has changed too is kept, and the results can be fetched.
+pub(super) fn conflict(cluster: &mut Cluster) -> Result<()> {
+    play(cluster, "checkpoint/carry.py conflict")
 }
 
 /// Results arrive after a return or an export, and can be fetched if the original is gone.

@@ -10,9 +10,8 @@ use crate::switch::Faults;
 
 const UNHEALTHY: i32 = 11;
 
-/// The test passes beside another job, spares a cordoned node, cleans up when it is killed, and
-/// names a link that drops large packets.
-pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
+/// The test passes beside another job.
+pub(crate) fn passes(cluster: &mut Cluster) -> Result<()> {
     cluster.fails(1, &as_user("clusterctl status --test"), exit::DENIED, "needs root")?;
     lend_on(cluster, &[2, 3])?;
     // Its pages are cold, so they would be the first to leave.
@@ -20,7 +19,13 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
     trial::passes(cluster, &[2])?;
     ensure!(cluster.memory(2, 2)?.swapped_bytes == 0, "pages of another job have left");
     bystander.is_intact(cluster)?;
-    bystander.end(cluster)?;
+    bystander.end(cluster)
+}
+
+/// The test spares a cordoned node, cleans up when it is killed, and names a link that drops large
+/// packets.
+pub(crate) fn faults(cluster: &mut Cluster) -> Result<()> {
+    lend_on(cluster, &[2, 3])?;
     cluster.sh(1, "clusterctl cordon node3")?;
     let result = killed(cluster);
     cluster.sh(1, "clusterctl uncordon node3")?;
