@@ -225,7 +225,7 @@ pub(crate) struct Test {
     #[arg(long)]
     pub rerun: bool,
     /// Boot all guests without slab debugging and KFENCE [default: the quick set, the scenarios
-    /// about memory and bad input, and all with --soak have them]
+    /// about memory, bad input and kernel objects, and all with --soak have them]
     #[arg(long)]
     pub no_slab_debug: bool,
     /// Start no further test after this many minutes

@@ -241,9 +241,11 @@ class Driver:
             self.each(self.shrink, sorted(shortest, key=lambda it: it.seconds))
         if seen["seeds"] < len(options.seeds):
             problems.append(f"there was time for only {seen['seeds']} seeds")
+        if options.seeds and not options.plain and not seen["moves"]:
+            problems.append("no process has moved")
         if options.complete:
             problems += [f"never seen away from home: {it}"
-                         for it in ("moves", "returns", *KINDS) if not seen[it]]
+                         for it in ("returns", *KINDS) if not seen[it]]
         return problems
 
     def report(self) -> None:

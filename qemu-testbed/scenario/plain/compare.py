@@ -1,6 +1,6 @@
 """compare.py: a probe reports the same in a job as without one, but for the listed differences.
 
-Runs as root on node1, with the reference's page in the same directory.
+Runs as root on node1.
 """
 import os
 import re
@@ -8,11 +8,10 @@ import shlex
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 import login
 from common import DIR, begin, directory, unit, user
-from differences import DIFFERENCES, VARYING, check_reference, explain, matches
+from differences import DIFFERENCES, VARYING, explain, matches
 from shell import CTRL_Z, Shell, await_state
 from stage import AS_USER, eventually, sh
 
@@ -155,7 +154,6 @@ def moved() -> None:
 
 
 def main() -> None:
-    check_reference(Path(__file__).with_name("inheritance.md").read_text())
     with directory(), login.account():
         sh("usermod -s /bin/bash user")
         sh(f"install -o user -m 600 {login.KEY} ~user/.ssh/id_ed25519")

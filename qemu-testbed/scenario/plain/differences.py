@@ -3,9 +3,13 @@
 The keys are the rows of the table in docs/reference/inheritance.md. Each has the patterns of the
 probe's fields that may differ, by the condition under which they may: an option of `run`, the way
 in which it was started, `moved` or `always`. Several words must all hold.
+
+As a program, it compares the keys with the page whose path is its argument.
 """
 import fnmatch
 import re
+import sys
+from pathlib import Path
 
 STREAMS = "fd.[012].*"
 DIFFERENCES: dict[str, dict[str, str]] = {
@@ -66,3 +70,7 @@ def check_reference(text: str) -> None:
     rows = dict(re.findall(r"^\| (.+?) \| (.+) \|$", table, re.MULTILINE))
     differing = {state for state, result in rows.items() if result != "Inherited."}
     assert differing == set(DIFFERENCES), differing ^ set(DIFFERENCES)
+
+
+if __name__ == "__main__":
+    check_reference(Path(sys.argv[1]).read_text())

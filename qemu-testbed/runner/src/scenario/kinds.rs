@@ -30,8 +30,10 @@ const KINDS: &[&[&str]] = &[
     &["queue-"],
     &["service-"],
     &["volume-"],
+    // Both move a job's home. Those with `home-` mostly need NFS, which takes too long for CI.
     &["home-", "carry-"],
     &["checkpoint-"],
+    // All reach a machine outside the cluster over ssh. CI has time only for the shortest.
     &["via-", "lend-", "store-"],
     &["balance-"],
     &["drain", "reboot", "suspend"],
@@ -73,7 +75,7 @@ const FEATURES: &[(&str, &[&str])] = &[
     ("run -q", &["queue-commands"]),
     ("make -j", &["build-node-killed"]),
     ("other machines' memory", &["swap-round-trip"]),
-    // This only borrows. Lending replaces a node, and CI has no time for that.
+    // `via-streams` only borrows. Lending is tested in the full set.
     ("borrow or lend", &["via-streams"]),
     // The cluster that these commands form uses WireGuard.
     ("clusterctl init", &["join-grow"]),

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use anyhow::{ensure, Context, Result};
 
-use crate::place;
 use crate::support::builds::FILL_HOME;
 use crate::support::cluster::{eventually, Cluster, PROGRAMS, SOON};
 use crate::support::packages::unpack;
@@ -41,13 +40,7 @@ type Look = BTreeMap<String, String>;
 
 /// A probe finds no difference between a job and the plain command that the reference lacks.
 fn as_plain(cluster: &mut Cluster) -> Result<()> {
-    let command = script(cluster, "plain/compare.py")?;
-    cluster.push(
-        1,
-        &place::repo().join("docs/reference/inheritance.md"),
-        "/var/tmp/plain/inheritance.md",
-    )?;
-    cluster.sh(1, &command).map(drop)
+    cluster.sh(1, &script(cluster, "plain/compare.py")?).map(drop)
 }
 
 fn streams(cluster: &mut Cluster) -> Result<()> {
@@ -148,7 +141,19 @@ fn same(before: &Look, now: &Look) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
+    use crate::{place, process};
+
+    #[test]
+    fn the_reference_lists_exactly_the_permitted_differences() -> Result<()> {
+        let mut python = Command::new("python3");
+        python
+            .current_dir(place::repo())
+            .args(["-B", "qemu-testbed/scenario/plain/differences.py"]);
+        process::output(python.arg("docs/reference/inheritance.md")).map(drop)
+    }
 
     #[test]
     fn the_comparison_with_the_plain_command_tries_every_option_of_run() -> Result<()> {

@@ -19,9 +19,11 @@ const BALANCE: &[&str] = &["balance-", "place-"];
 const JOBS: &[&str] = &["job-", "limits-", "trust-", "same-as-plain"];
 const CPUS: &[&str] = &["move-cpus", "build-cpus", "runtime-cpus-"];
 const REGISTERS: &[&str] = &["move-", "same-", "runtime-cpus-"];
+/// Almost any change can affect these, but they take too long for CI.
+const GENERAL: &[&str] = &["same-as-plain", "upgrade-answers"];
 
 /// Path prefixes, and the name prefixes of the scenarios that test them. The longest match applies,
-/// and a file that matches nothing selects the quick set.
+/// and a file that matches nothing selects the quick set and [`GENERAL`].
 const AREAS: &[(&str, &[&str])] = &[
     ("ckpt/src/", STATE),
     ("ckpt/src/cpu", CPUS),
@@ -102,10 +104,11 @@ const AREAS: &[(&str, &[&str])] = &[
     ("sched-migrate/src/guard", &["balance-", "sockets-move", "sockets-cases"]),
     ("sched-migrate/src/policy/", BALANCE),
     ("sched-migrate/src/policy/services", &["service-placement"]),
-    ("tools/api/src/", &["job-", "service-file", "upgrade-answers"]),
     ("tools/clusterctl/pkg/", &["queue-snakemake"]),
     ("tools/clusterctl/src/", &["job-", "drain", "same-as-plain", "upgrade-answers"]),
     ("tools/clusterctl/src/ssh/key", &["via-keys"]),
+    ("tools/clusterctl/src/ssh/lend", &["lend-"]),
+    ("tools/clusterctl/src/ssh/store", &["store-"]),
     ("tools/clusterctl/src/login", &["balance-login-"]),
     ("tools/holond/src/attach/", JOBS),
     ("tools/holond/src/check/", &["join-grow", "trust-"]),
@@ -179,7 +182,7 @@ fn scenarios_for(path: &str) -> Vec<&'static str> {
         false => defined_in(path),
     };
     if own.is_empty() {
-        return guests::quick().collect();
+        return guests::quick().chain(GENERAL.iter().copied()).collect();
     }
     own
 }
@@ -256,7 +259,11 @@ mod tests {
         for path in ["README.md", "docs/drain.svg", "ckpt/tests/a.rs", "ckpt/src/tests.rs"] {
             assert!(scenarios_for(path).is_empty(), "{path}");
         }
-        assert_eq!(scenarios_for("Cargo.lock"), guests::quick().collect::<Vec<_>>());
+        let selected = scenarios_for("Cargo.lock");
+        assert!(guests::quick().all(|name| selected.contains(&name)));
+        for name in GENERAL {
+            assert!(selected.contains(name) && guests::names().any(|it| it == *name), "{name}");
+        }
     }
 
     #[test]

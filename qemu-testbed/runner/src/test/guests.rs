@@ -40,8 +40,8 @@ const CLEAN: &str = "guests-clean";
 /// The first and the last test on every cluster.
 pub(super) const IMPLIED: [&str; 2] = [UP, CLEAN];
 
-/// The prefixes of the scenarios about memory and bad input. Slab debugging slows the guests down,
-/// so without `--soak` only these and the quick set have it.
+/// The prefixes of the scenarios about memory, bad input and many kinds of kernel object. Slab
+/// debugging slows the guests down, so without `--soak` only these and the quick set have it.
 const DEBUGGED: &[&str] = &[
     "swap-",
     "memory-",
@@ -55,6 +55,8 @@ const DEBUGGED: &[&str] = &[
     "files-attacker",
     "impostor",
     "wireguard",
+    "balance-families",
+    "checkpoint-file-kinds",
 ];
 
 fn wants_slab_debug(scenario: &Scenario) -> bool {

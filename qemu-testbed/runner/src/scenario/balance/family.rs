@@ -10,8 +10,9 @@ use crate::support::scripts::script;
 use crate::support::soak;
 use crate::ui;
 
-/// The quick scenario's seeds are too few for every rare case to occur.
-const FEW: &str = "--seeds 0-3";
+/// These families begin with a file, a pipe, a TCP socket and an epoll instance. They are too few
+/// for `--complete`, which demands every kind of descriptor.
+const FEW: &str = "--seeds 0,7,12,14";
 /// How many seeds the long scenario runs: the first so many with `--seed 1`, and so on.
 const PART: u64 = 40;
 const SOAK_PART: u64 = 100;

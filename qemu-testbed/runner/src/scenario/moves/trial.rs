@@ -10,7 +10,7 @@ use crate::switch::Faults;
 
 const UNHEALTHY: i32 = 11;
 
-/// The test passes beside another job.
+/// `status --test` passes beside another job.
 pub(crate) fn passes(cluster: &mut Cluster) -> Result<()> {
     cluster.fails(1, &as_user("clusterctl status --test"), exit::DENIED, "needs root")?;
     lend_on(cluster, &[2, 3])?;
@@ -22,8 +22,8 @@ pub(crate) fn passes(cluster: &mut Cluster) -> Result<()> {
     bystander.end(cluster)
 }
 
-/// The test spares a cordoned node, cleans up when it is killed, and names a link that drops large
-/// packets.
+/// `status --test` spares a cordoned node, cleans up when it is killed, and names a link that drops
+/// large packets.
 pub(crate) fn faults(cluster: &mut Cluster) -> Result<()> {
     lend_on(cluster, &[2, 3])?;
     cluster.sh(1, "clusterctl cordon node3")?;
