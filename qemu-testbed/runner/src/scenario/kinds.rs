@@ -30,7 +30,7 @@ const KINDS: &[&[&str]] = &[
     &["queue-"],
     &["service-"],
     &["volume-"],
-    // Both move a job's home. Those with `home-` mostly need NFS, which takes too long for CI.
+    // Both move a job's home. CI has time for only one of them, so it does not test NFS.
     &["home-", "carry-"],
     &["checkpoint-"],
     // All reach a machine outside the cluster over ssh. CI has time only for the shortest.
