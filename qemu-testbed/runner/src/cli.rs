@@ -270,6 +270,9 @@ pub(crate) struct Report {
     /// The seed of the full set
     #[arg(long, default_value_t = 1, value_name = "S")]
     pub seed: u64,
+    /// Also copy the results to qemu-testbed/results, from where other hosts read them
+    #[arg(long)]
+    pub save: bool,
 }
 
 /// Arguments of `record`.

@@ -1,7 +1,7 @@
 //! `cargo testbed test`: checks on the host (`checks`, `scripts`) and scenarios on guests
 //! (`guests`), which `ahead` overlaps. `select` chooses them, with `changed`, `repetitions` and
 //! `shards`. `tally` counts the results, and `results` records them per commit, from which
-//! `report` tells what a release still lacks.
+//! `report` tells what a release still lacks. `saved` takes them to another host.
 
 mod ahead;
 mod changed;
@@ -12,6 +12,7 @@ mod lintian;
 mod repetitions;
 pub(crate) mod report;
 mod results;
+mod saved;
 mod scripts;
 mod select;
 mod shards;

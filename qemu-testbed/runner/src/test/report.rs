@@ -11,7 +11,7 @@ use anyhow::Result;
 
 use super::results::{self, Past, Record, Results};
 use super::select::{self, LOCKDEP};
-use super::{guests, repetitions, DEMO, INCOMPLETE};
+use super::{guests, repetitions, saved, DEMO, INCOMPLETE};
 use crate::image::Kernel;
 use crate::{cli, place, ui};
 
@@ -102,6 +102,9 @@ fn failures(history: &[Past]) -> impl Iterator<Item = String> + '_ {
 /// Prints the report. The exit status is that of `test`.
 pub(crate) fn run(args: &cli::Report) -> Result<ExitCode> {
     let (repo, dir) = (place::repo(), results::directory()?);
+    if args.save {
+        saved::save(&repo, &dir, &args.since)?;
+    }
     let mut rows = vec![format!("{:16} passed failed not run minutes  commits", "")];
     let (mut failed, mut missing, mut earlier) = (Vec::new(), Vec::new(), Vec::new());
     let mut skips = BTreeSet::new();

@@ -12,6 +12,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
+use super::saved;
 use crate::image::{self, Kernel};
 use crate::node::accelerator::{self, Accelerator};
 use crate::place::{self, Key};
@@ -91,8 +92,9 @@ impl Results {
         let test = |record: &Record| (record.name.clone(), record.seed);
         let mut decided = HashSet::<_>::from_iter(all.iter().map(test));
         for path in self.inherited.iter().rev() {
+            let records = saved::with_recorded(&self.repo, path)?;
             let (passed, failed): (Vec<_>, Vec<_>) =
-                read(path)?.into_iter().partition(|it| it.failures.is_empty());
+                records.into_iter().partition(|it| it.failures.is_empty());
             decided.extend(failed.iter().map(test));
             all.extend(passed.into_iter().filter(|it| decided.insert(test(it))));
         }
@@ -101,15 +103,16 @@ impl Results {
 
     /// Appends records in one write, so that concurrent runs do not mix their lines.
     pub(super) fn append(&self, records: &[Record]) -> Result<()> {
-        let mut lines = String::new();
-        for record in records {
-            lines += &serde_json::to_string(record)?;
-            lines.push('\n');
-        }
+        let lines = lines(records)?;
         let file = File::options().create(true).append(true).open(&self.path);
         file.and_then(|mut file| file.write_all(lines.as_bytes()))
             .with_context(|| format!("write {}", self.path.display()))
     }
+}
+
+/// The content of a file with these records.
+pub(super) fn lines(records: &[Record]) -> Result<String> {
+    records.iter().map(|record| Ok(serde_json::to_string(record)? + "\n")).collect()
 }
 
 /// Where the results are kept.
@@ -118,7 +121,7 @@ pub(super) fn directory() -> Result<PathBuf> {
 }
 
 /// A damaged line is an error, because it may have been a failure.
-fn read(path: &Path) -> Result<Vec<Record>> {
+pub(super) fn read(path: &Path) -> Result<Vec<Record>> {
     let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         other => other.with_context(|| format!("read {}", path.display()))?,
@@ -138,7 +141,8 @@ pub(super) fn since(repo: &Path, dir: &Path, first: &str, kernel: Kernel) -> Res
         let mut records = Vec::new();
         for (slab, variant) in [true, false].into_iter().flat_map(|it| VARIANTS.map(|to| (it, to)))
         {
-            let all = read(&dir.join(file_name(&commit, kernel, slab, variant)))?;
+            let path = dir.join(file_name(&commit, kernel, slab, variant));
+            let all = saved::with_recorded(repo, &path)?;
             records.extend(
                 all.into_iter().filter(|it| slab || kernel.has_lockdep() || it.name == super::DEMO),
             );
@@ -163,7 +167,7 @@ fn git(repo: &Path, args: &[&str]) -> Result<String> {
 }
 
 /// The commits from `first` to the checked-out one, in this order.
-fn commits(repo: &Path, first: &str) -> Result<Vec<String>> {
+pub(super) fn commits(repo: &Path, first: &str) -> Result<Vec<String>> {
     git(repo, &["merge-base", "--is-ancestor", first, "HEAD"])
         .with_context(|| format!("{first} is not an ancestor of the checked-out commit"))?;
     let own = git(repo, &["rev-parse", &format!("{first}^{{commit}}")])?;
