@@ -187,6 +187,8 @@ fn long_absence(db: &mut Database<'_>) -> Result<()> {
     // A node remembers 256 ended jobs. One whose address is taken ends before it has a process.
     let start = format!("clusterctl run -d --addr {ADDRESS}/24 -- true");
     let said = db.cluster.sh(3, &format!("seq 260 | xargs -P 2 -I % {start} 2>&1 | tail -n 5"))?;
+    // The history of its last home would keep it for 10,000 more jobs of the same user.
+    db.cluster.sh(other, "truncate -s 0 /var/lib/holon/history/$(id -u postgres)")?;
     for node in [other, 3] {
         let jobs = db.cluster.json(node, "job list -a")?;
         let jobs = jobs["items"].as_array().context("no list of jobs")?;
