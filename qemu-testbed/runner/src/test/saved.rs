@@ -65,7 +65,7 @@ mod tests {
         let dir = tempfile::tempdir()?;
         let (here, there) = (dir.path().join("here"), dir.path().join("there"));
         let repo = commit(&dir, "one");
-        let open = |cache| Results::new(&repo, cache, Kernel::Stock);
+        let open = |cache| Results::new(&repo, cache, Kernel::Lockdep);
         let (first, second) = (open(&here)?, open(&there)?);
         let broken = Record { failures: vec!["/home/someone".into()], ..record("broken", false) };
         first.append(&[Record { seconds: 1.0 / 3.0, ..record("kept", true) }, broken])?;
@@ -79,7 +79,7 @@ mod tests {
         let names = |records: &[Record]| Vec::from_iter(records.iter().map(|it| it.name.clone()));
         let empty = dir.path().join("empty");
         for cache in [&here, &empty] {
-            let history = results::since(&repo, cache, "HEAD~", Kernel::Stock)?;
+            let history = results::since(&repo, cache, "HEAD~", Kernel::Lockdep)?;
             let mut all = names(&history[0].records);
             all.sort();
             assert_eq!(all, ["added", "broken", "kept"]);
