@@ -9,6 +9,7 @@ use anyhow::{ensure, Context, Result};
 use crate::instance::control::Boot;
 use crate::instance::ready;
 use crate::process::quote;
+use crate::support::checks;
 use crate::support::cluster::{eventually, Cluster, SOON};
 use crate::support::postgres::database::{self, add_vlan, Database, Fault, ADDRESS, VLAN};
 use crate::support::sample::OTHER_HALF;
@@ -152,18 +153,12 @@ fn with_hung_disk(
     act: impl FnOnce(&mut Database<'_>) -> Result<()>,
 ) -> Result<()> {
     // Both kernels would report the tasks that wait for it, which fails the check of the consoles.
-    const WARN_TIME: &str = "kernel.hung_task_timeout_secs";
-    let set = |cluster: &Cluster, seconds: &str| {
-        let line = format!("sysctl {WARN_TIME}={seconds}");
-        (1..=2).try_for_each(|node| cluster.sh(node, &line).map(drop))
-    };
-    let before = db.cluster.sh(node, &format!("sysctl -n {WARN_TIME}"))?;
-    set(db.cluster, "0")?;
+    (1..=2).try_for_each(|it| checks::allow_hung_tasks(db.cluster, it, true))?;
     db.cluster.sh(node, "fsfreeze -f /")?;
     // A failure leaves it frozen, so that the report shows the state under the fault.
     act(db)?;
     db.cluster.sh(node, "fsfreeze -u /")?;
-    set(db.cluster, &before)
+    (1..=2).try_for_each(|it| checks::allow_hung_tasks(db.cluster, it, false))
 }
 
 /// Waits until the service is no longer shown as healthy, which must not take a failover, and until

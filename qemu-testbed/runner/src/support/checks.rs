@@ -24,7 +24,9 @@ const KERNEL_SIGNS: &[&str] = &[
     "Bad rss-counter",
     "possible circular locking",
     "inconsistent lock state",
+    // Newer kernels add the second wording for a task that waits for a disk.
     "blocked for more than",
+    "blocked in I/O wait for more than",
     "soft lockup",
     "rcu: INFO",
     "refcount_t:",
@@ -41,6 +43,17 @@ const MODULE_SIGNS: &[&str] = &[
     "still referenced by messages at unload",
     "cannot release the device page pool",
 ];
+
+/// Turns a node's reports of hung tasks off, for a fault that makes tasks wait, or on again.
+pub(crate) fn allow_hung_tasks(cluster: &Cluster, node: usize, is_allowed: bool) -> Result<()> {
+    const TIMEOUT: &str = "/proc/sys/kernel/hung_task_timeout_secs";
+    const SAVED: &str = "/run/testbed-hung-task-timeout";
+    let line = match is_allowed {
+        true => format!("cat {TIMEOUT} >{SAVED} && echo 0 >{TIMEOUT}"),
+        false => format!("cat {SAVED} >{TIMEOUT} && rm {SAVED}"),
+    };
+    cluster.sh(node, &line).map(drop)
+}
 
 /// Ends all jobs and unloads the module on every node, and checks the consoles before and after.
 pub(crate) fn clean(cluster: &mut Cluster) -> Result<()> {
