@@ -24,7 +24,6 @@ const KERNEL_SIGNS: &[&str] = &[
     "Bad rss-counter",
     "possible circular locking",
     "inconsistent lock state",
-    // Newer kernels add the second wording for a task that waits for a disk.
     "blocked for more than",
     "blocked in I/O wait for more than",
     "soft lockup",
@@ -44,7 +43,8 @@ const MODULE_SIGNS: &[&str] = &[
     "cannot release the device page pool",
 ];
 
-/// Turns a node's reports of hung tasks off, for a fault that makes tasks wait, or on again.
+/// Stops a node's kernel from reporting hung tasks during a fault that has to block some, or
+/// restores its earlier setting.
 pub(crate) fn allow_hung_tasks(cluster: &Cluster, node: usize, is_allowed: bool) -> Result<()> {
     const TIMEOUT: &str = "/proc/sys/kernel/hung_task_timeout_secs";
     const SAVED: &str = "/run/testbed-hung-task-timeout";

@@ -38,11 +38,13 @@ pub(super) fn with_recorded(repo: &Path, recorded: &Path) -> Result<Vec<Record>>
 /// Adds the records in `cache` for the commits from `first` on to the repository.
 pub(super) fn save(repo: &Path, cache: &Path, first: &str) -> Result<()> {
     let commits = results::commits(repo, first)?;
-    fs::create_dir_all(cache).and(fs::create_dir_all(repo.join(DIRECTORY)))?;
+    for dir in [cache, &repo.join(DIRECTORY)] {
+        fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+    }
     for entry in fs::read_dir(cache).with_context(|| format!("read {}", cache.display()))? {
         let entry = entry?;
-        // The version of a source with uncommitted changes equals no commit.
         let name = entry.file_name().to_string_lossy().into_owned();
+        // This also leaves out runs with uncommitted changes, whose version has a suffix.
         if name.split_once('-').is_some_and(|(version, _)| commits.iter().any(|it| it == version)) {
             let all = Vec::from_iter(with_recorded(repo, &entry.path())?.iter().map(shortened));
             let copy = path(repo, &entry.path());
