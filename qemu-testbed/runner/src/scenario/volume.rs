@@ -6,12 +6,11 @@ use anyhow::{ensure, Result};
 
 use crate::place;
 use crate::support::cluster::{as_user, eventually, Cluster, SOON};
+use crate::support::packages;
 use crate::support::volumes::{
-    finish, has_lines, is_whole, refused, start, start_with, succeeds, synced, verify, writes,
-    DOWN, IMAGE,
+    finish, has_lines, is_whole, isolate, refused, start, start_with, succeeds, synced, verify,
+    writes, DOWN, IMAGE,
 };
-use crate::support::{network, packages};
-use crate::switch::Faults;
 
 const ISCSI: &str = "/var/tmp/iscsi.sh";
 
@@ -71,12 +70,12 @@ pub(crate) fn failover(cluster: &mut Cluster) -> Result<()> {
     succeeds(cluster, 3, &ping)?;
     is_whole(cluster)?;
 
-    isolate_node1(cluster, true)?;
+    isolate(cluster, 1, true)?;
     writes(cluster, 2, job)?;
     succeeds(cluster, 3, &ping)?;
     let (before, after) = (synced(cluster, 1, job)?, synced(cluster, 2, job)?);
     ensure!(!before.is_empty(), "the log on node1 is empty");
-    isolate_node1(cluster, false)?;
+    isolate(cluster, 1, false)?;
     (1..=3).try_for_each(|node| cluster.sees_up(node, 3))?;
     is_whole(cluster)?;
     finish(cluster, job)?;
@@ -93,7 +92,7 @@ pub(crate) fn mirror(cluster: &mut Cluster) -> Result<()> {
     cluster.sh(3, create)?;
     let job = start(cluster)?;
 
-    isolate_node1(cluster, true)?;
+    isolate(cluster, 1, true)?;
     let taken_over = writes(cluster, 2, job).and_then(|()| {
         // The suspended mirror must not keep the old daemon from exiting.
         let pid = cluster.sh(1, "systemctl show -P MainPID holond")?;
@@ -101,7 +100,7 @@ pub(crate) fn mirror(cluster: &mut Cluster) -> Result<()> {
         refused(cluster, 3, "clusterctl status", "volume data is degraded")?;
         refused(cluster, 3, "clusterctl volume replace data node2 node3", "no other current copy")
     });
-    isolate_node1(cluster, false)?;
+    isolate(cluster, 1, false)?;
     taken_over?;
     is_whole(cluster)?;
     cluster.sh(1, "clusterctl volume replace data node1 node3")?;
@@ -291,9 +290,4 @@ fn create_after_refusals(cluster: &Cluster, device: &str) -> Result<()> {
     refused(cluster, 2, &format!("{poke} </dev/zero; {create} --format xfs"), "mkfs.xfs")?;
     cluster.sh(1, &format!("! ls {IMAGE} && ! grep cs: /proc/drbd"))?;
     cluster.sh(2, &format!("{create} --overwrite")).map(drop)
-}
-
-fn isolate_node1(cluster: &mut Cluster, down: bool) -> Result<()> {
-    let faults = Faults { down, ..Faults::default() };
-    [2, 3].into_iter().try_for_each(|node| network::between(cluster, 1, node, faults))
 }

@@ -98,8 +98,8 @@ fn unload(cluster: &mut Cluster, node: usize) -> Result<()> {
     )
 }
 
-fn signs() -> impl Iterator<Item = &'static str> {
-    KERNEL_SIGNS.iter().chain(MODULE_SIGNS).copied()
+fn is_sign(line: &str) -> bool {
+    KERNEL_SIGNS.iter().chain(MODULE_SIGNS).any(|sign| line.contains(sign))
 }
 
 /// Checks only the consoles.
@@ -108,7 +108,7 @@ pub(crate) fn consoles(cluster: &mut Cluster) -> Result<()> {
     for node in 1..=config.nodes {
         let log = console::read(&config.file(node, "serial.log"))?;
         let mut lines = console::significant_lines(&log);
-        if let Some(line) = lines.find(|line| signs().any(|sign| line.contains(sign))) {
+        if let Some(line) = lines.find(|line| is_sign(line)) {
             bail!("node{node}'s kernel printed: {}", line.trim());
         }
     }
@@ -131,5 +131,12 @@ mod tests {
             let found = process::output(grep.args(["-rqF", sign, "src", "kapi/src"]));
             assert!(found.is_ok(), "the module no longer prints {sign:?}; update the testbed");
         }
+    }
+
+    #[test]
+    fn both_reports_of_a_hung_task_are_found() {
+        assert!(is_sign("INFO: task umount:812 blocked for more than 120 seconds."));
+        assert!(is_sign("INFO: task sync:907 blocked in I/O wait for more than 120 seconds."));
+        assert!(!is_sign("drbd data: susp-io( no -> quorum )"));
     }
 }

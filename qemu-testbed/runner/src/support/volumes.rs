@@ -1,7 +1,10 @@
 //! A service that appends to a ledger on the volume `data`, and checks of what its copies have.
 
-use super::cluster::{eventually, Cluster, SOON};
 use anyhow::{ensure, Result};
+
+use super::cluster::{eventually, Cluster, SOON};
+use super::{checks, network};
+use crate::switch::Faults;
 
 /// Appends its epoch and a number to a file, and prints each line after it has been synced.
 pub(crate) const WRITER: &str =
@@ -23,6 +26,20 @@ pub(crate) fn refused(cluster: &Cluster, node: usize, line: &str, why: &str) -> 
     let said = String::from_utf8_lossy(&output.stdout);
     ensure!(!output.status.success() && said.contains(why), "`{line}` has said: {said}");
     Ok(())
+}
+
+/// Cuts one of three nodes off from the others, or connects it again. If it is the primary of a
+/// mirror, that suspends all I/O until then, however long it takes.
+pub(crate) fn isolate(cluster: &mut Cluster, node: usize, down: bool) -> Result<()> {
+    let faults = Faults { down, ..Faults::default() };
+    let mut others = (1..=3).filter(|other| *other != node);
+    others.try_for_each(|other| network::between(cluster, node, other, faults))?;
+    if !down {
+        eventually(&format!("the mirror on node{node} to resume its I/O"), 3 * SOON, || {
+            Ok(cluster.sh(node, "! grep -sqE ' s[^ :]{5}$' /proc/drbd").ok())
+        })?;
+    }
+    checks::allow_hung_tasks(cluster, node, down)
 }
 
 pub(crate) fn start(cluster: &Cluster) -> Result<u32> {

@@ -13,8 +13,7 @@ use super::clients::Clients;
 use crate::image::extras;
 use crate::process::quote;
 use crate::support::cluster::{eventually, Cluster, SOON};
-use crate::support::{checks, network};
-use crate::switch::Faults;
+use crate::support::volumes;
 use crate::ui::Step;
 
 /// The clients reach it over a VLAN, which can fail apart from the cluster's network.
@@ -184,18 +183,8 @@ impl Database<'_> {
         Ok(())
     }
 
-    /// Cuts a node off from both others, or connects it again. If it has the database, its mirror
-    /// suspends all I/O until then, however long that takes.
     pub(crate) fn isolate(&mut self, node: usize, down: bool) -> Result<()> {
-        let faults = Faults { down, ..Faults::default() };
-        let mut others = (1..=3).filter(|other| *other != node);
-        others.try_for_each(|other| network::between(self.cluster, node, other, faults))?;
-        if !down {
-            eventually(&format!("the mirror on node{node} to resume its I/O"), 3 * SOON, || {
-                Ok(self.cluster.sh(node, "! grep -sqE ' s[^ :]{5}$' /proc/drbd").ok())
-            })?;
-        }
-        checks::allow_hung_tasks(self.cluster, node, down)
+        volumes::isolate(self.cluster, node, down)
     }
 
     /// The alarms of `status` on a node, whose exit status has to agree with them.
