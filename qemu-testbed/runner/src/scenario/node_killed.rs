@@ -68,8 +68,12 @@ fn start_placed(cluster: &Cluster) -> Result<u32> {
 fn check_placed(cluster: &Cluster, job: u32) -> Result<()> {
     in_piped(cluster, "touch go")?;
     cluster.ended(1, job, SOON)?;
-    let piped = in_piped(cluster, "echo $(sort said.1), $(sort -u ends.1)")?;
+    let piped = in_piped(cluster, "echo $(grep -vx Killed said.1 | sort), $(sort -u ends.1)")?;
     ensure!(piped == "1 2 3 4 5 6, 0 137", "through pipes, and their ends: {piped}");
+    // dash reports a killed command while that command's redirections are still in place.
+    let reported = in_piped(cluster, "grep -x Killed said.1 | wc -l")?;
+    let killed = in_piped(cluster, "grep -x 137 ends.1 | wc -l")?;
+    ensure!(reported == killed, "the shell has reported {reported} of {killed} killed programs");
     let warned = in_piped(cluster, "test $(wc -l <said.2) -gt 6 && sort -u ends.2 && rm -r $PWD")?;
     ensure!(warned == "0", "those that warned ended with {warned}");
     Ok(())
