@@ -11,7 +11,7 @@ pub(crate) fn power_cut(cluster: &mut Cluster) -> Result<()> {
     let ledger = Ledger::new(cluster, 1, "power-cut", 160)?;
     // A node that has just been set up may not have its nodes.toml on disk yet.
     cluster.sh(1, "sync")?;
-    let job = start(cluster, 1, &ledger, "5s")?;
+    let job = start(cluster, 1, &ledger, "--checkpoint-every 5s")?;
     let follower = cluster.begin(3, &format!("clusterctl job logs -f {job}"))?;
     let waiter = cluster.begin(3, &format!("clusterctl job wait {job}"))?;
     let last = has_saved_work(cluster, 2, job)?["checkpoint"].take();
@@ -49,7 +49,10 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
         let user = |line: String| cluster.sh(1, &as_user(&line));
         user(format!("mv {} {SHARED}", ledger.directory))?;
         ledger.directory = format!("{SHARED}/upkeep");
-        let job = start(cluster, 1, &ledger, "1h")?;
+        // The daemon that replaces the replica will not have listed this environment.
+        user("mkdir -p tools/bin && cp /bin/true tools/bin/upkeep-tool".into())?;
+        let options = "--checkpoint-every 1h --env PATH=/home/user/tools/bin:/usr/bin";
+        let job = start(cluster, 1, &ledger, options)?;
         let first = is_protected(cluster, 1, job, |_| true)?["checkpoint"].take();
         let cannot_write = || {
             let said = user(format!("! clusterctl job exec --cwd / {job} touch {SHARED}/x 2>&1"))?;
@@ -64,6 +67,8 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
         cluster.sh(2, &format!("clusterctl cordon {replica}"))?;
         let row = is_protected(cluster, 2, job, |row| row["checkpoint"]["nodes"][1] != replica)?;
         ensure!(row["checkpoint"]["taken"] == first["taken"], "it has another checkpoint: {row}");
+        let successor = if replica == "node2" { 3 } else { 2 };
+        cluster.sh(successor, "find /var/lib/holon/software -name upkeep-tool | grep .")?;
         cluster.sh(1, &format!("clusterctl uncordon {replica}"))?;
         user(format!("clusterctl job move {job} --to {replica} && clusterctl restore {job}"))?;
         println!("{}", user(format!("clusterctl checkpoint {job}"))?);
@@ -74,7 +79,7 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
         // NFS has no record of writes, so nothing tells this from a leftover of the first run.
         user(format!("cd {} && grep -qx mine notes && rm notes", ledger.directory))?;
         ensure!(said.contains("notes") && said.contains("left alone"), "`job wait` says: {said}");
-        let output = user(format!("clusterctl job logs {job}"))?;
+        let output = user(format!("rm -r tools && clusterctl job logs {job}"))?;
         ensure!(output == ledger.output, "the job has printed:\n{output}");
         ledger.has_results(cluster, 3, "/srv/shared/upkeep")
     })
@@ -119,9 +124,9 @@ fn full_disk(cluster: &Cluster, job: u32) -> Result<()> {
     Ok(())
 }
 
-fn start(cluster: &Cluster, node: usize, ledger: &Ledger, interval: &str) -> Result<u32> {
+fn start(cluster: &Cluster, node: usize, ledger: &Ledger, options: &str) -> Result<u32> {
     let (directory, command) = (&ledger.directory, format!("{} hurry", ledger.command()));
-    cluster.run(node, &format!("--checkpoint-every {interval} --cwd {directory} -- {command}"))
+    cluster.run(node, &format!("{options} --cwd {directory} -- {command}"))
 }
 
 /// A follower sees every line, and sees again only those after the checkpoint.
@@ -139,7 +144,7 @@ fn check_followed(followed: &str, expected: &str) -> Result<()> {
 /// The home's own copy is damaged, so the rollback has to use the replica. Returns the job.
 fn rollback(cluster: &Cluster) -> Result<u32> {
     let ledger = Ledger::new(cluster, 2, "rollback", 60)?;
-    let job = start(cluster, 2, &ledger, "1h")?;
+    let job = start(cluster, 2, &ledger, "--checkpoint-every 1h")?;
     is_protected(cluster, 2, job, |_| true)?;
     println!("{}", cluster.sh(3, &as_user(&format!("clusterctl checkpoint {job}")))?);
     reaches(cluster, 2, job, 59)?;

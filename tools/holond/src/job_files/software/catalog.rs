@@ -146,6 +146,13 @@ impl Catalog {
         self.latest.lock().retain(|key, _| slots.contains_key(key));
     }
 
+    /// Drops all listings, as a restart of the daemon does.
+    #[cfg(test)]
+    pub(super) fn forget(&self) {
+        self.slots.lock().clear();
+        self.latest.lock().clear();
+    }
+
     /// Keeps the listing of a tree that another node is fetching.
     pub(super) fn note_use(&self, tree: &Tree) {
         let slots = self.slots.lock();

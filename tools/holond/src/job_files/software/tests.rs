@@ -242,6 +242,23 @@ fn a_user_gets_nothing_that_is_another_users() -> Result<()> {
 }
 
 #[test]
+fn a_forgotten_installation_is_supplied_unless_it_has_changed() {
+    holon_simkit::needs_root!();
+    let pair = Pair::new();
+    pair.write("0/usr/bin/jq", "old");
+    let old = pair.installation();
+    pair.write("0/usr/bin/jq", "newer");
+    pair.nodes[0].software.catalog.forget();
+    let new = pair.installation();
+
+    pair.nodes[0].software.catalog.forget();
+    assert!(pair.send(&old).is_err_and(|it| it.error.why.contains("does not have that version")));
+    pair.nodes[0].software.catalog.forget();
+    assert_eq!(pair.send(&new).ok(), Some(1));
+    assert_eq!(read(pair.copy(&new, "/usr/bin/jq")), "newer");
+}
+
+#[test]
 fn a_tree_that_does_not_fit_is_refused_before_it_is_copied() -> Result<()> {
     holon_simkit::needs_root!(Ok(()));
     let pair = Pair::new();
