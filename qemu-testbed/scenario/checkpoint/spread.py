@@ -57,6 +57,7 @@ try:
     jobs.update({start("-d", "own", number): number for number in (3, 4)})
     eventually("two moves", lambda: are_spread(node1=3, node2=1, node3=1))
     jobs.update({start("-q", "own", number): number for number in (5, 6)})
+    eventually("their checkpoints", lambda: all(it.get("checkpoint") for it in rows()))
     eventually("the queued jobs", lambda: are_spread(node1=3, node2=2, node3=2))
     moves = {jobs[row["job"]]: row.get("moves", 0) for row in rows()}
     assert moves == {number: int(number > 2) for number in range(7)}, moves
