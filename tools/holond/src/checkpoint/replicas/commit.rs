@@ -9,6 +9,7 @@ use super::state::{Chain, Live, Timer, Work};
 use super::vetting::{self, Choice, Placed};
 use super::{disk, stream};
 use crate::checkpoint::save::Saved;
+use crate::checkpoint::Checkpoints;
 use crate::cluster::failover::takeover;
 use crate::cluster::record::checkpoints::{Stored, COPIES};
 use crate::cluster::record::JobRecord;
@@ -272,7 +273,7 @@ fn replicate(
     let vetted = job.checkpoints.last.as_ref().filter(is_alike).map_or(&[][..], |it| &it.holders);
     let searches = job.restore_obstacle().is_none();
     let choice = Choice { present: preferred, prefer: Prefer::Present, vetted, searches };
-    let Placed { holders, errors, obstacle } =
+    let Placed { holders, errors, obstacle, .. } =
         vetting::place(cluster, (job, new), &choice, progress, |slot| {
             let send = |start| copies::send(cluster, job.job, new, (slot, start), progress);
             let has = |last: &Stored| copies::has(cluster, slot, job.job, last, false);
@@ -371,11 +372,12 @@ pub(super) fn announce(cluster: &Arc<Cluster>, record: Option<JobRecord>) {
 /// Replaces the copies of a job's last checkpoint that are missing, on a node that is down or
 /// cordoned, or, with `verify`, damaged. A node with a better CPU takes the replica over.
 pub(super) fn repair(
-    cluster: &Arc<Cluster>,
+    it: &Checkpoints,
     job: &JobRecord,
     work: &mut Work,
     verify: bool,
 ) -> Result<()> {
+    let cluster = &it.cluster;
     let closed = match stream::abandoned(job, work.live.as_ref()) {
         Some(_) => Some(close_stream(cluster, job, end_of_stream(cluster, job)?)?),
         None => None,
@@ -401,7 +403,7 @@ pub(super) fn repair(
     let (vetted, searches) =
         (if asks_again { &[] } else { &sound[..] }, verify || last.obstacle.is_none());
     let choice = Choice { present: &sound, prefer: Prefer::Cpu, vetted, searches };
-    let Placed { mut holders, errors, obstacle } =
+    let Placed { mut holders, errors, obstacle, software_failure } =
         vetting::place(cluster, (job, last), &choice, &drop, |slot| {
             ensure!(!silent.contains(&slot), "{} does not respond", cluster.node.config.name(slot));
             let mut has_copy = sound.contains(&slot);
@@ -409,6 +411,9 @@ pub(super) fn repair(
                 has_copy = has_copy || copies::relay(cluster, job.job, last, *from, slot)?;
             }
             ensure!(has_copy, "no intact copy is left");
+            if slot != cluster.node.own() && (!sound.contains(&slot) || last.obstacle.is_some()) {
+                vetting::list_software(it, job, last);
+            }
             Ok(())
         });
     let is_complete = holders.len() >= COPIES;
@@ -417,7 +422,12 @@ pub(super) fn repair(
         holders.extend(silent);
     }
     let obstacle = obstacle.map(|it| it.why);
-    if obstacle.is_some() && last.obstacle.is_none() {
+    let did_fail = std::mem::replace(&mut work.has_software_failed, software_failure.is_some());
+    let new_failure = software_failure.filter(|_| !did_fail);
+    if let Some(why) = &new_failure {
+        log::info!("cannot copy the software of job {} for its checkpoint: {why}", job.job);
+    }
+    if new_failure.is_some() || obstacle.is_some() && last.obstacle.is_none() {
         // No node may have the software of this checkpoint any more.
         work.next_checkpoint = Timer::default();
     }

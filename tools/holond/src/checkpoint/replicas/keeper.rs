@@ -159,11 +159,12 @@ fn check_if_due(it: &Checkpoints, job: u32, work: &mut Work) {
     // Replies must not wait for the verification. A job that stays busy soon begins a new file.
     let is_urgent = record.checkpoints.tandem && held::is_waiting(&it.node, &record);
     let (verify, began) = (work.next_scrub.is_due() && !is_urgent, Instant::now());
-    if let Err(error) = commit::repair(&it.cluster, &record, work, verify) {
+    if let Err(error) = commit::repair(it, &record, work, verify) {
         log::info!("cannot replace a copy of the checkpoint of job {job}: {error:#}");
     }
     warn_of_replica(it, job, work);
-    let is_refused = it.cluster.job(job).is_some_and(|now| now.restore_obstacle().is_some());
+    let is_refused = work.has_software_failed
+        || it.cluster.job(job).is_some_and(|now| now.restore_obstacle().is_some());
     let rest = if is_refused { began.elapsed() * REFUSAL_FACTOR } else { Duration::ZERO };
     work.next_check = Timer::after(CHECK_TIME.max(rest));
     if verify {

@@ -23,10 +23,12 @@ use crate::cluster::record::tests::record;
 use crate::cluster::record::{JobRecord, JobState};
 use crate::cluster::requests::{ForgetJob, ResumeJob, Resumption, TakeOver};
 use crate::cluster::Cluster;
+use crate::init::software::Software;
 use crate::job::lifecycle::{end, failure};
 use crate::job::logs::held;
 use crate::job::stdio::session::record::await_outcome;
 use crate::job_files::blocked::{Blocked, Cause};
+use crate::job_files::software::needs;
 use crate::kernel::save::PacketMark;
 use crate::rpc::{CallError, Envelope, ACTION_TIME};
 use holon_api::request::Restart;
@@ -49,6 +51,7 @@ struct Nodes {
     work: Work,
     /// The software of the next checkpoint.
     trees: Option<Vec<Wanted>>,
+    software: Software,
     _directories: Vec<tempfile::TempDir>,
 }
 
@@ -90,7 +93,8 @@ impl Nodes {
                 state.mark_synced(peer);
             }
         }
-        Self { all, lost, cleanups, work: Work::default(), trees: None, _directories: directories }
+        let (work, software) = Default::default();
+        Self { all, lost, cleanups, work, trees: None, software, _directories: directories }
     }
 
     fn cluster(&self, slot: usize) -> &Arc<Cluster> {
@@ -106,6 +110,7 @@ impl Nodes {
         commit::store(&self.all[0].cluster, &job, &mut self.work, &drop, |chain| {
             let content = chain.writer.store(bytes).expect("written");
             chain.writer.section("memory", &content).expect("written");
+            chain.writer.section(needs::SECTION, &self.software).expect("written");
             let commit = chain.writer.commit().expect("written");
             let (len, packets) = (bytes.len() as u64, PacketMark::default());
             let log = LogMark { len, ..LogMark::default() };
@@ -127,7 +132,7 @@ impl Nodes {
 
     /// Returns the holders afterwards.
     fn repair(&mut self) -> Vec<u32> {
-        commit::repair(&self.all[0].cluster, &self.job(0), &mut self.work, true).expect("repaired");
+        commit::repair(&self.all[0], &self.job(0), &mut self.work, true).expect("repaired");
         self.job(0).checkpoints.holders().into()
     }
 

@@ -45,6 +45,8 @@ pub(crate) struct Work {
     pub(crate) failures: u32,
     pub(super) next_check: Timer,
     pub(super) next_scrub: Timer,
+    /// Whether a node has failed to get the job's software in the last check of the copies.
+    pub(super) has_software_failed: bool,
     /// The nodes that were up and not cordoned at the last check of the copies.
     open_nodes: Vec<u32>,
     /// Set while this node declines to take the job over, with the reason.

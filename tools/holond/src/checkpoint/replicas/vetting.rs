@@ -7,6 +7,7 @@ use crate::cluster::record::checkpoints::{Stored, COPIES, WHY_LEN_MAX};
 use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::job_files::blocked::refusal;
+use crate::job_files::software::needs;
 use crate::job_files::software::transfer::{self, Unsupported};
 use crate::job_files::Progress;
 use crate::rpc::{request, CallError, ACTION_TIME};
@@ -29,15 +30,27 @@ request!(VetCheckpoint => ());
 
 pub(super) fn register(handle: &Arc<Checkpoints>) {
     handle.cluster.handlers.add(handle, |it, VetCheckpoint { mut record, stored }, _| {
-        let open = || {
-            let file = File::open(disk::path(&it.node, record.job, stored.file))?;
-            Reader::open_received(file, &Commit { len: stored.len, digest: stored.digest.clone() })
-        };
-        let reader = open().map_err(refusal)?;
+        let reader = open(it, record.job, &stored).map_err(refusal)?;
         record.checkpoints.last = Some(stored);
         let checked = restore::check_run(it, &reader, &record);
         checked.map(drop).map_err(|error| error.with_code(Code::Refused))
     });
+}
+
+fn open(it: &Checkpoints, job: u32, stored: &Stored) -> Result<Reader> {
+    let file = File::open(disk::path(&it.node, job, stored.file))?;
+    Reader::open_received(file, &Commit { len: stored.len, digest: stored.digest.clone() })
+}
+
+/// Prepares the home to give a holder the software of a checkpoint that was not taken just now.
+pub(super) fn list_software(it: &Checkpoints, job: &JobRecord, stored: &Stored) {
+    if stored.is_untrusted || stored.trees.is_none() {
+        return;
+    }
+    match open(it, job.job, stored).and_then(|reader| reader.optional_section(needs::SECTION)) {
+        Ok(software) => needs::list_again(&it.files, &software.unwrap_or_default(), &job.account),
+        Err(error) => log::info!("cannot read the checkpoint of job {}: {error:#}", job.job),
+    }
 }
 
 /// Why a holder could not restore a checkpoint.
@@ -91,6 +104,8 @@ pub(super) struct Placed {
     /// Why other nodes have got no copy.
     pub(super) errors: Vec<String>,
     pub(super) obstacle: Option<Obstacle>,
+    /// Why a node has not got the software, even if another holds the checkpoint instead.
+    pub(super) software_failure: Option<String>,
 }
 
 /// Like [`copies::place`], but prefers a node that can restore the checkpoint. One that cannot
@@ -122,8 +137,9 @@ pub(super) fn place(
     let (mut holders, errors) =
         copies::place(cluster, (job, stored), (choice.present, choice.prefer), vet);
     let mut refusals = refusals.into_inner();
+    let software_failure = refusals.iter().find(|it| it.1.is_software).map(|it| it.1.why.clone());
     let others = Vec::from_iter(refusals.iter().map(|it| it.0).filter(|it| !holders.contains(it)));
     holders.extend(others.into_iter().take(COPIES.saturating_sub(holders.len())));
     refusals.retain(|it| holders.contains(&it.0));
-    Placed { holders, errors, obstacle: refusals.pop().map(|it| it.1) }
+    Placed { holders, errors, obstacle: refusals.pop().map(|it| it.1), software_failure }
 }

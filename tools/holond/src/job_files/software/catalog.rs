@@ -130,6 +130,13 @@ impl Catalog {
         self.latest.lock().values().find(|it| it.listing.id == *id).cloned()
     }
 
+    /// Like [`Self::find`], but lists the installation if that may be the version. A checkpoint can
+    /// outlive the listings that it names. The version of a place does not tell its path.
+    pub(super) fn find_or_list(&self, id: &TreeId) -> Option<Arc<Tree>> {
+        let listed = || id.user().is_none().then(|| self.installation().ok())?;
+        self.find(id).or_else(|| listed().filter(|it| it.listing.id == *id))
+    }
+
     /// Has a tree listed again, because one of its files has turned out to differ.
     pub(super) fn invalidate(&self, tree: &Tree) {
         self.slots.lock().remove(&key(tree.user.as_ref(), &tree.top));

@@ -200,6 +200,18 @@ pub(crate) fn has_own_files(job: &Candidate) -> bool {
         || !job.record.given.ways.is_empty()
 }
 
+/// Prepares this node to supply the places of a checkpoint whose originals it has. The catalog
+/// forgets their listings when they are idle, and when the daemon restarts.
+pub(crate) fn list_again(it: &JobFiles, software: &Software, user: &Account) {
+    let is_forgotten = |id| it.software.catalog.find(id).is_none();
+    for place in &software.places {
+        if place.node == it.node.name() && place.tree.as_ref().is_some_and(is_forgotten) {
+            // The node that asks for it gets the error.
+            drop(it.software.catalog.place(user, place.path()));
+        }
+    }
+}
+
 /// Gets what this node lacks of a checkpoint's software from any other. [`locate`] reports what is
 /// still missing.
 pub(crate) fn fetch(
@@ -328,4 +340,10 @@ pub(crate) fn locate(it: &JobFiles, software: &Software, user: &Account) -> Resu
         }
     }
     Ok(located)
+}
+
+/// The present version of a place, which no daemon has listed.
+#[cfg(test)]
+pub(crate) fn version(user: &Account, path: &std::path::Path) -> crate::init::software::TreeId {
+    super::catalog::Catalog::default().place(user, path).expect("listed").listing.id.clone()
 }

@@ -9,10 +9,9 @@ use super::catalog::Tree;
 use super::listing::{Entry, Listing};
 use super::store::{self, Draft};
 use crate::cluster::record::checkpoints::Wanted;
-use crate::cluster::record::JobRecord;
 use crate::cluster::Cluster;
 use crate::host::{rights, tasks};
-use crate::init::software::{Software, Source, TreeId};
+use crate::init::software::TreeId;
 use crate::job_files::blocked::{refusal, Blocked, Cause};
 use crate::job_files::{JobFiles, Progress};
 use crate::rpc::{request, CallError};
@@ -367,31 +366,11 @@ fn supplied(it: &JobFiles, id: &TreeId, to: u32, begins: bool) -> Result<Arc<Tre
     let (all, key) = (&it.software.transfers.supplied, (id.clone(), to));
     let known = all.lock().get(&key).cloned().filter(|_| !begins);
     let stored = store::load(it, id)?;
-    let tree = known.or(stored).or_else(|| it.software.catalog.find(id));
-    let tree = tree.or_else(|| list_again(it, id));
+    let tree = known.or(stored).or_else(|| it.software.catalog.find_or_list(id));
     let tree = tree.context("it does not have that version of the job's software")?;
     it.software.catalog.note_use(&tree);
     all.lock().insert(key, tree.clone());
     Ok(tree)
-}
-
-/// Looks for a version among the originals. A checkpoint can outlive the listings that it names,
-/// because the catalog forgets them when they are idle, and when the daemon restarts.
-fn list_again(it: &JobFiles, id: &TreeId) -> Option<Arc<Tree>> {
-    let (catalog, is_wanted) = (&it.software.catalog, |tree: &Arc<Tree>| tree.listing.id == *id);
-    if id.user().is_none() {
-        return catalog.installation().ok().filter(is_wanted);
-    }
-    let needs_it = |job: &&JobRecord| {
-        let trees = job.checkpoints.last.as_ref().and_then(|last| last.trees.as_ref());
-        job.home == it.node.own() && trees.is_some_and(|all| all.iter().any(|tree| tree.id == *id))
-    };
-    let jobs = Vec::from_iter(it.cluster.state().jobs.all().filter(needs_it).cloned());
-    jobs.iter().find_map(|job| {
-        let software = Software::of_init(it.jobs.inits.get(job.job)?.pid).ok()?;
-        let originals = software.places.iter().filter(|place| place.source == Source::Own);
-        originals.filter_map(|place| catalog.place(&job.account, place.path()).ok()).find(is_wanted)
-    })
 }
 
 /// Forgets the listings of transfers once neither the catalog nor the store has their version.

@@ -1,8 +1,14 @@
 //! The answers of a replica's node. These checkpoints have no processes, so none can be restored.
 
 use super::{memory, Nodes, JOB, MIB};
+use crate::checkpoint::replicas::commit;
+use crate::checkpoint::replicas::state::Timer;
 use crate::cluster::record::checkpoints::{unprotected, Unprotected, Wanted};
-use crate::init::software::TreeId;
+use crate::init::software::{Need, Place, TreeId};
+use crate::job_files::software::needs;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
 
 #[test]
 fn a_replica_that_cannot_be_restored_is_kept_but_does_not_protect() {
@@ -25,4 +31,53 @@ fn a_checkpoint_without_its_software_does_not_replace_one_that_protects() {
     assert!(refused.error.why.contains("no node takes its software"), "{}", refused.error.why);
     assert_eq!(nodes.job(0).checkpoints.last, Some(first));
     assert!(nodes.recover(1).is_ok_and(|bytes| bytes == memory(1, MIB)));
+}
+
+impl Nodes {
+    /// The job's checkpoint needs a place that the home has not listed. Its replica is on a node
+    /// that has just been cordoned.
+    fn with_forgotten(path: &Path) -> Self {
+        let mut nodes = Self::new();
+        let tree = Some(needs::version(&nodes.job(0).account, path));
+        nodes.software.places = vec![Place { tree, ..Place::new(path, "node1", Need::Certain) }];
+        assert_eq!(nodes.store(&memory(1, MIB)).expect("stored").holders, [0, 1]);
+        let trees = Some(needs::wanted(&nodes.software));
+        nodes.change_everywhere(|job| {
+            job.checkpoints.last.as_mut().expect("stored").trees = trees.clone();
+        });
+        let cordon = nodes.cluster(0).state().cordons.next(1, Some("drain".into()));
+        nodes.cluster(0).state().cordons.hear(1, cordon);
+        nodes
+    }
+
+    /// Checks the copies, and returns whether that has brought the next checkpoint forward.
+    fn check_needs_checkpoint(&mut self) -> bool {
+        self.work.next_checkpoint = Timer::after(Duration::from_secs(3600));
+        commit::repair(&self.all[0], &self.job(0), &mut self.work, false).expect("repaired");
+        self.work.next_checkpoint.is_due()
+    }
+}
+
+#[test]
+fn a_new_holder_gets_software_whose_listing_the_home_has_forgotten() -> anyhow::Result<()> {
+    holon_simkit::needs_root!(Ok(()));
+    let file = tempfile::NamedTempFile::new()?;
+    let mut nodes = Nodes::with_forgotten(file.path());
+    assert!(!nodes.check_needs_checkpoint() && !nodes.work.has_software_failed);
+    let id = nodes.software.trees().next().expect("one place");
+    assert!(nodes.all[2].node.state_dir.join("software").join(id.as_str()).exists());
+    Ok(())
+}
+
+#[test]
+fn software_that_has_changed_since_the_checkpoint_causes_one_new_checkpoint() -> anyhow::Result<()>
+{
+    holon_simkit::needs_root!(Ok(()));
+    let file = tempfile::NamedTempFile::new()?;
+    let mut nodes = Nodes::with_forgotten(file.path());
+    fs::write(&file, "upgraded")?;
+    assert_eq!([(); 2].map(|()| nodes.check_needs_checkpoint()), [true, false]);
+    assert!(nodes.work.has_software_failed);
+    assert_eq!(nodes.job(0).checkpoints.holders(), [0, 1]);
+    Ok(())
 }
