@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Result};
+use anyhow::{ensure, Context, Result};
 
 use crate::image::software::Software;
 use crate::support::away::forced_returns;
@@ -73,10 +73,12 @@ fn balanced<const SECONDS: u64>(
         let root = cluster.find(1, job.number, "python3 -S pace.py")?;
         cluster.sh(1, &as_user(&format!("clusterctl unpin {root}")))?;
         job.control(cluster, "job kill -s WINCH")?;
-        let stays = "clusterctl balance | grep -c needs-home || :";
-        eventually("the balancer to keep the workers at home", 2 * SOON, || {
-            Ok((cluster.sh(1, stays)? != "0").then_some(()))
-        })?;
+        let mut decisions = String::new();
+        let waited = eventually("the balancer to keep the workers at home", 2 * SOON, || {
+            decisions = cluster.sh(1, "clusterctl balance")?;
+            Ok(decisions.contains("needs-home").then_some(()))
+        });
+        waited.context(decisions)?;
         let spread = scripts::script(cluster, &format!("runtime/spread.py {}", job.number))?;
         let mut moves = 0;
         eventually("the training to end", Duration::from_secs(SECONDS) + 3 * SOON, || {
