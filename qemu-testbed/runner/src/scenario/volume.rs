@@ -100,8 +100,8 @@ pub(crate) fn mirror(cluster: &mut Cluster) -> Result<()> {
         refused(cluster, 3, "clusterctl status", "volume data is degraded")?;
         refused(cluster, 3, "clusterctl volume replace data node2 node3", "no other current copy")
     });
-    isolate(cluster, 1, false)?;
-    taken_over?;
+    let reconnected = isolate(cluster, 1, false);
+    taken_over.and(reconnected)?;
     is_whole(cluster)?;
     cluster.sh(1, "clusterctl volume replace data node1 node3")?;
     is_whole(cluster)?;

@@ -49,8 +49,8 @@ pub(crate) fn allow_hung_tasks(cluster: &Cluster, node: usize, is_allowed: bool)
     const TIMEOUT: &str = "/proc/sys/kernel/hung_task_timeout_secs";
     const SAVED: &str = "/run/testbed-hung-task-timeout";
     let line = match is_allowed {
-        true => format!("cat {TIMEOUT} >{SAVED} && echo 0 >{TIMEOUT}"),
-        false => format!("cat {SAVED} >{TIMEOUT} && rm {SAVED}"),
+        true => format!("{{ [ -e {SAVED} ] || cat {TIMEOUT} >{SAVED}; }} && echo 0 >{TIMEOUT}"),
+        false => format!("! [ -e {SAVED} ] || {{ cat {SAVED} >{TIMEOUT} && rm {SAVED}; }}"),
     };
     cluster.sh(node, &line).map(drop)
 }

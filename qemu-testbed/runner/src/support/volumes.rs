@@ -31,6 +31,9 @@ pub(crate) fn refused(cluster: &Cluster, node: usize, line: &str, why: &str) -> 
 /// Cuts one of three nodes off from the others, or connects it again. If it is the primary of a
 /// mirror, that suspends all I/O until then, however long it takes.
 pub(crate) fn isolate(cluster: &mut Cluster, node: usize, down: bool) -> Result<()> {
+    if down && cluster.capture(node, "grep -sq ro:Primary/ /proc/drbd")?.status.success() {
+        checks::allow_hung_tasks(cluster, node, true)?;
+    }
     let faults = Faults { down, ..Faults::default() };
     let mut others = (1..=3).filter(|other| *other != node);
     others.try_for_each(|other| network::between(cluster, node, other, faults))?;
@@ -38,8 +41,9 @@ pub(crate) fn isolate(cluster: &mut Cluster, node: usize, down: bool) -> Result<
         eventually(&format!("the mirror on node{node} to resume its I/O"), 3 * SOON, || {
             Ok(cluster.sh(node, "! grep -sqE ' s[^ :]{5}$' /proc/drbd").ok())
         })?;
+        checks::allow_hung_tasks(cluster, node, false)?;
     }
-    checks::allow_hung_tasks(cluster, node, down)
+    Ok(())
 }
 
 pub(crate) fn start(cluster: &Cluster) -> Result<u32> {
