@@ -42,10 +42,12 @@ pub(crate) const MIXED: &[Scenario] = &[
 pub(crate) const TRIO: &[Scenario] = &[
     long("build-cpus", build::on_different_cpus),
     runtime::listed(long("runtime-cpus-other", runtime::cpus::among_the_trio)),
-    // Only here may a job from any of the unlike CPUs run on all of them.
-    soak::SHORT,
-    soak::LONG,
 ];
+
+/// Scenarios for the same models, on which a job from any node may run on all. Each node has only
+/// two CPUs, because a build places no compiler unless it fills its home, and the queued jobs have
+/// to outnumber the cluster's CPUs.
+pub(crate) const SOAKS: &[Scenario] = &[soak::SHORT, soak::LONG];
 
 /// Scenarios for plain Debian machines, on which they install and remove Holon themselves.
 pub(crate) const PLAIN: &[Scenario] =

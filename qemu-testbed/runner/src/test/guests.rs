@@ -22,7 +22,7 @@ use crate::instance::client::Instance;
 use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{self, Payload, Size, Spec};
 use crate::instance::{ready, reuse, unlike};
-use crate::scenario::order::{self, ENCRYPTED, MIXED, PLAIN, TRIO, WIDE};
+use crate::scenario::order::{self, ENCRYPTED, MIXED, PLAIN, SOAKS, TRIO, WIDE};
 use crate::support::cluster::Cluster;
 use crate::support::scenario::Scenario;
 use crate::support::{balancer, checks, cpus, evidence, programs, soak};
@@ -84,15 +84,15 @@ struct Group {
 }
 
 /// All scenarios, by the kind of cluster that they need.
-fn groups(seed: u64) -> [Group; 7] {
+fn groups(seed: u64) -> [Group; 8] {
     let (payload, encryption, balance) = (Payload::LastBuild, Encryption::Plain, Balance::All);
     let usual = Spec { size: SIZE, seed, payload, encryption, balance, are_unlike: true };
     // Under emulation, the debug kernel cannot bring up more than ten CPUs in time.
     let nodes = if image::kernel() == Kernel::Debug { 2 } else { SIZE.nodes };
     let wide = Spec { size: Size { nodes, wide: Some(1), ..SIZE }, ..usual };
     let mixed = Spec { size: Size { models: cpus::MODELS, ..SIZE }, ..usual };
-    let trio = Size { models: cpus::TRIO, wide: Some(cpus::LAPTOP), ..SIZE };
-    let trio = Spec { size: trio, ..usual };
+    let small_trio = Spec { size: Size { models: cpus::TRIO, ..SIZE }, ..usual };
+    let trio = Spec { size: Size { wide: Some(cpus::LAPTOP), ..small_trio.size }, ..usual };
     let sealed = Spec { encryption: Encryption::Wireguard, ..usual };
     let plain = Spec { size: Size { mem_mb: 1536, ..SIZE }, payload: Payload::Plain, ..usual };
     let roomy = Spec { size: Size { mem_mb: programs::MEM_MB, ..SIZE }, ..usual };
@@ -103,6 +103,7 @@ fn groups(seed: u64) -> [Group; 7] {
         Group { spec: wide, scenarios: WIDE.iter().collect() },
         Group { spec: mixed, scenarios: MIXED.iter().collect() },
         Group { spec: trio, scenarios: TRIO.iter().collect() },
+        Group { spec: small_trio, scenarios: SOAKS.iter().collect() },
         Group { spec: sealed, scenarios: ENCRYPTED.iter().collect() },
         Group { spec: plain, scenarios: PLAIN.iter().collect() },
     ]
