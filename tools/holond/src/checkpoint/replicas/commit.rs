@@ -411,7 +411,8 @@ pub(super) fn repair(
                 has_copy = has_copy || copies::relay(cluster, job.job, last, *from, slot)?;
             }
             ensure!(has_copy, "no intact copy is left");
-            if slot != cluster.node.own() && (!sound.contains(&slot) || last.obstacle.is_some()) {
+            let may_lack_software = !sound.contains(&slot) || asks_again && last.obstacle.is_some();
+            if slot != cluster.node.own() && may_lack_software {
                 vetting::list_software(it, job, last);
             }
             Ok(())
@@ -422,12 +423,15 @@ pub(super) fn repair(
         holders.extend(silent);
     }
     let obstacle = obstacle.map(|it| it.why);
-    let did_fail = std::mem::replace(&mut work.has_software_failed, software_failure.is_some());
-    let new_failure = software_failure.filter(|_| !did_fail);
-    if let Some(why) = &new_failure {
-        log::info!("cannot copy the software of job {} for its checkpoint: {why}", job.job);
+    let is_cordoned =
+        |slot: &u32| *slot != cluster.node.own() && cluster.state().cordons.has(*slot);
+    let stranded =
+        software_failure.filter(|_| !work.is_stranded && holders.iter().any(is_cordoned));
+    if let Some(why) = &stranded {
+        log::warn!("the checkpoint of job {} stays on a cordoned node: {why}", job.job);
+        work.is_stranded = true;
     }
-    if new_failure.is_some() || obstacle.is_some() && last.obstacle.is_none() {
+    if stranded.is_some() || obstacle.is_some() && last.obstacle.is_none() {
         // No node may have the software of this checkpoint any more.
         work.next_checkpoint = Timer::default();
     }

@@ -163,8 +163,7 @@ fn check_if_due(it: &Checkpoints, job: u32, work: &mut Work) {
         log::info!("cannot replace a copy of the checkpoint of job {job}: {error:#}");
     }
     warn_of_replica(it, job, work);
-    let is_refused = work.has_software_failed
-        || it.cluster.job(job).is_some_and(|now| now.restore_obstacle().is_some());
+    let is_refused = it.cluster.job(job).is_some_and(|now| now.restore_obstacle().is_some());
     let rest = if is_refused { began.elapsed() * REFUSAL_FACTOR } else { Duration::ZERO };
     work.next_check = Timer::after(CHECK_TIME.max(rest));
     if verify {

@@ -45,10 +45,11 @@ pub(crate) struct Work {
     pub(crate) failures: u32,
     pub(super) next_check: Timer,
     pub(super) next_scrub: Timer,
-    /// Whether a node has failed to get the job's software in the last check of the copies.
-    pub(super) has_software_failed: bool,
     /// The nodes that were up and not cordoned at the last check of the copies.
     open_nodes: Vec<u32>,
+    /// Whether a replica has had to stay on a cordoned node since those last changed, because no
+    /// other node has got the job's software.
+    pub(super) is_stranded: bool,
     /// Set while this node declines to take the job over, with the reason.
     pub(crate) refusal: Option<(Timer, String)>,
     /// The checkpoint that a restore has shown not to suit this node's CPU, with the reason. It
@@ -100,6 +101,7 @@ impl Work {
     pub(super) fn follow_nodes(&mut self, open: &[u32]) {
         if self.open_nodes != open {
             (self.open_nodes, self.next_check) = (open.into(), Timer::default());
+            self.is_stranded = false;
         }
     }
 

@@ -63,21 +63,21 @@ fn a_new_holder_gets_software_whose_listing_the_home_has_forgotten() -> anyhow::
     holon_simkit::needs_root!(Ok(()));
     let file = tempfile::NamedTempFile::new()?;
     let mut nodes = Nodes::with_forgotten(file.path());
-    assert!(!nodes.check_needs_checkpoint() && !nodes.work.has_software_failed);
+    assert!(!nodes.check_needs_checkpoint());
     let id = nodes.software.trees().next().expect("one place");
     assert!(nodes.all[2].node.state_dir.join("software").join(id.as_str()).exists());
     Ok(())
 }
 
 #[test]
-fn software_that_has_changed_since_the_checkpoint_causes_one_new_checkpoint() -> anyhow::Result<()>
-{
+fn a_replica_that_cannot_leave_a_cordoned_node_causes_one_checkpoint() -> anyhow::Result<()> {
     holon_simkit::needs_root!(Ok(()));
     let file = tempfile::NamedTempFile::new()?;
     let mut nodes = Nodes::with_forgotten(file.path());
     fs::write(&file, "upgraded")?;
     assert_eq!([(); 2].map(|()| nodes.check_needs_checkpoint()), [true, false]);
-    assert!(nodes.work.has_software_failed);
     assert_eq!(nodes.job(0).checkpoints.holders(), [0, 1]);
+    nodes.work.follow_nodes(&[0, 2]);
+    assert!(nodes.check_needs_checkpoint(), "other nodes are worth another attempt");
     Ok(())
 }
