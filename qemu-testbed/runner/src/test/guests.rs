@@ -427,7 +427,8 @@ mod tests {
         names.retain(|name| crate::test::repetitions::is_chosen(name, 1));
         let both = plan("--all", &names);
         let parts = Vec::from_iter(std::iter::from_fn(|| both.next_group()));
-        assert!(parts.len() > 2 * groups(1).len());
+        let is_used = |group: &&Group| group.scenarios.iter().any(|it| names.contains(&it.name));
+        assert!(parts.len() > 2 * groups(1).iter().filter(is_used).count());
         let planned = parts.iter().flat_map(|part| &part.scenarios).map(|one| one.name);
         assert_eq!(planned.collect::<Vec<_>>(), names);
         assert!(parts.len() < lock(&plan("--all --budget 30", &names).groups).len());
