@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use super::order::{self, unencrypted, ENCRYPTED, MIXED, PLAIN, TRIO, WIDE};
+use super::order::{unencrypted, ENCRYPTED, MIXED, PLAIN, SMALL_TRIO, TRIO, WIDE};
 use crate::place;
 use crate::support::scenario::Scenario;
 
@@ -96,7 +96,7 @@ fn readme() -> String {
 /// All scenarios except those on plain machines, where DKMS compiles the module under emulation.
 /// That alone takes longer than all of CI may.
 fn candidates() -> impl Iterator<Item = &'static Scenario> {
-    unencrypted().chain(WIDE).chain(MIXED).chain(TRIO).chain(order::SOAKS).chain(ENCRYPTED)
+    unencrypted().chain(WIDE).chain(MIXED).chain(TRIO).chain(SMALL_TRIO).chain(ENCRYPTED)
 }
 
 fn is_of(kind: &[&str], scenario: &Scenario) -> bool {

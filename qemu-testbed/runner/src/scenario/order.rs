@@ -44,10 +44,10 @@ pub(crate) const TRIO: &[Scenario] = &[
     runtime::listed(long("runtime-cpus-other", runtime::cpus::among_the_trio)),
 ];
 
-/// Scenarios for the same models, on which a job from any node may run on all. Each node has only
-/// two CPUs, because a build places no compiler unless it fills its home, and the queued jobs have
-/// to outnumber the cluster's CPUs.
-pub(crate) const SOAKS: &[Scenario] = &[soak::SHORT, soak::LONG];
+/// Scenarios for the CPU models of [`TRIO`], among which every job may move, with two CPUs on each
+/// node. With more, the soak's build would not fill its home and so place no compiler, and its
+/// queued jobs would not have to wait.
+pub(crate) const SMALL_TRIO: &[Scenario] = &[soak::SHORT, soak::LONG];
 
 /// Scenarios for plain Debian machines, on which they install and remove Holon themselves.
 pub(crate) const PLAIN: &[Scenario] =

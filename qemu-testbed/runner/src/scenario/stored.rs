@@ -49,7 +49,7 @@ pub(crate) fn upkeep(cluster: &mut Cluster) -> Result<()> {
         let user = |line: String| cluster.sh(1, &as_user(&line));
         user(format!("mv {} {SHARED}", ledger.directory))?;
         ledger.directory = format!("{SHARED}/upkeep");
-        // The daemon that replaces the replica will not have listed this environment.
+        // After its restart below, holond has to list this environment again for the new replica.
         user("mkdir -p tools/bin && cp /bin/true tools/bin/upkeep-tool".into())?;
         let options = "--checkpoint-every 1h --env PATH=/home/user/tools/bin:/usr/bin";
         let job = start(cluster, 1, &ledger, options)?;

@@ -22,7 +22,7 @@ use crate::instance::client::Instance;
 use crate::instance::control::{Balance, Encryption};
 use crate::instance::up::{self, Payload, Size, Spec};
 use crate::instance::{ready, reuse, unlike};
-use crate::scenario::order::{self, ENCRYPTED, MIXED, PLAIN, SOAKS, TRIO, WIDE};
+use crate::scenario::order::{self, ENCRYPTED, MIXED, PLAIN, SMALL_TRIO, TRIO, WIDE};
 use crate::support::cluster::Cluster;
 use crate::support::scenario::Scenario;
 use crate::support::{balancer, checks, cpus, evidence, programs, soak};
@@ -103,7 +103,7 @@ fn groups(seed: u64) -> [Group; 8] {
         Group { spec: wide, scenarios: WIDE.iter().collect() },
         Group { spec: mixed, scenarios: MIXED.iter().collect() },
         Group { spec: trio, scenarios: TRIO.iter().collect() },
-        Group { spec: small_trio, scenarios: SOAKS.iter().collect() },
+        Group { spec: small_trio, scenarios: SMALL_TRIO.iter().collect() },
         Group { spec: sealed, scenarios: ENCRYPTED.iter().collect() },
         Group { spec: plain, scenarios: PLAIN.iter().collect() },
     ]
@@ -427,8 +427,8 @@ mod tests {
         names.retain(|name| crate::test::repetitions::is_chosen(name, 1));
         let both = plan("--all", &names);
         let parts = Vec::from_iter(std::iter::from_fn(|| both.next_group()));
-        let is_used = |group: &&Group| group.scenarios.iter().any(|it| names.contains(&it.name));
-        assert!(parts.len() > 2 * groups(1).iter().filter(is_used).count());
+        // The soak's cluster has no scenario of the full set.
+        assert!(parts.len() > 2 * (groups(1).len() - 1));
         let planned = parts.iter().flat_map(|part| &part.scenarios).map(|one| one.name);
         assert_eq!(planned.collect::<Vec<_>>(), names);
         assert!(parts.len() < lock(&plan("--all --budget 30", &names).groups).len());

@@ -75,7 +75,7 @@ fn balanced<const SECONDS: u64>(
         job.control(cluster, "job kill -s WINCH")?;
         let mut decisions = String::new();
         let waited = eventually("the balancer to keep the workers at home", 2 * SOON, || {
-            decisions = cluster.sh(1, "clusterctl balance")?;
+            decisions = cluster.sh(1, "clusterctl balance || :")?;
             Ok(decisions.contains("needs-home").then_some(()))
         });
         waited.context(decisions)?;

@@ -47,8 +47,8 @@ pub(crate) struct Work {
     pub(super) next_scrub: Timer,
     /// The nodes that were up and not cordoned at the last check of the copies.
     open_nodes: Vec<u32>,
-    /// Whether a replica has had to stay on a cordoned node since those last changed, because no
-    /// other node has got the job's software.
+    /// Set when the replica stays on a cordoned node because no other could get the job's software.
+    /// A change of `open_nodes` clears it, so each causes at most one early checkpoint.
     pub(super) is_stranded: bool,
     /// Set while this node declines to take the job over, with the reason.
     pub(crate) refusal: Option<(Timer, String)>,

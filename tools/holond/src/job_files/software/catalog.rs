@@ -130,8 +130,8 @@ impl Catalog {
         self.latest.lock().values().find(|it| it.listing.id == *id).cloned()
     }
 
-    /// Like [`Self::find`], but lists the installation if that may be the version. A checkpoint can
-    /// outlive the listings that it names. The version of a place does not tell its path.
+    /// Like [`Self::find`], but lists the installation again if `id` names an unknown one, because
+    /// a checkpoint can outlive its listings. A place cannot be listed here: its ID has no path.
     pub(super) fn find_or_list(&self, id: &TreeId) -> Option<Arc<Tree>> {
         let listed = || id.user().is_none().then(|| self.installation().ok())?;
         self.find(id).or_else(|| listed().filter(|it| it.listing.id == *id))
