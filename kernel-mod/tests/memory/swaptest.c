@@ -297,14 +297,26 @@ static void fill_memory(u64 pages)
 	munmap(m, pages * PAGE);
 }
 
+/* Reads both counters between two batches, since the evictor may still be at other processes. */
+static void count_copies(u64 *pages, u64 *bytes)
+{
+	do {
+		*pages = get("pages_copied");
+		*bytes = get("packed_bytes");
+	} while (*pages != get("pages_copied") || *bytes != get("packed_bytes"));
+}
+
 /* Evicts and verifies N pages. Returns the average number of bytes sent per page. */
 static u64 sent_for_a_page(void)
 {
-	u64 pages = get("pages_copied"), bytes = get("packed_bytes");
-	char *m = far_memory(N, 0);
+	u64 pages, bytes, pages_before, bytes_before;
+	char *m;
 
-	pages = get("pages_copied") - pages;
-	bytes = get("packed_bytes") - bytes;
+	count_copies(&pages_before, &bytes_before);
+	m = far_memory(N, 0);
+	count_copies(&pages, &bytes);
+	pages -= pages_before;
+	bytes -= bytes_before;
 	CHECK(pages >= N * 9 / 10);
 	CHECK(wrong(m, N, SEED) == 0);
 	munmap(m, N * PAGE);
@@ -318,7 +330,12 @@ static void far_packs(void)
 
 	CHECK(sent > PAGE / 4 && sent < PAGE * 9 / 10);
 	set("pack", 0);
-	CHECK(sent_for_a_page() == PAGE);
+	/* A batch that was being compressed just now has been counted once a later one is gone. */
+	press(N);
+	sent = sent_for_a_page();
+	if (sent != PAGE)
+		printf("  %lu bytes were sent for a page\n", sent);
+	CHECK(sent == PAGE);
 	set("pack", 1);
 }
 
