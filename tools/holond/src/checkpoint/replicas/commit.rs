@@ -431,7 +431,8 @@ pub(super) fn repair(
         log::warn!("the checkpoint of job {} stays on a cordoned node: {why}", job.job);
         work.is_stranded = true;
     }
-    if stranded.is_some() || obstacle.is_some() && last.obstacle.is_none() {
+    // A restored job waits, because a new checkpoint would reset its count of restores.
+    if stranded.is_some() && last.restores == 0 || obstacle.is_some() && last.obstacle.is_none() {
         // No node may have the software of this checkpoint any more.
         work.next_checkpoint = Timer::default();
     }

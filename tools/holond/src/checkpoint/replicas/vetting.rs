@@ -138,8 +138,13 @@ pub(super) fn place(
         copies::place(cluster, (job, stored), (choice.present, choice.prefer), vet);
     let mut refusals = refusals.into_inner();
     let software_failure = refusals.iter().find(|it| it.1.is_software).map(|it| it.1.why.clone());
+    // A present holder that lacks the software may still restore the previous checkpoint, so its
+    // refusal matters more than that of the node which would replace it.
+    let is_decisive = |it: &&(u32, Obstacle)| it.1.is_software && choice.present.contains(&it.0);
+    let decisive = refusals.iter().find(is_decisive).cloned();
     let others = Vec::from_iter(refusals.iter().map(|it| it.0).filter(|it| !holders.contains(it)));
     holders.extend(others.into_iter().take(COPIES.saturating_sub(holders.len())));
     refusals.retain(|it| holders.contains(&it.0));
-    Placed { holders, errors, obstacle: refusals.pop().map(|it| it.1), software_failure }
+    let obstacle = refusals.pop().map(|kept| decisive.unwrap_or(kept).1);
+    Placed { holders, errors, obstacle, software_failure }
 }

@@ -81,3 +81,30 @@ fn a_replica_that_cannot_leave_a_cordoned_node_causes_one_checkpoint() -> anyhow
     assert!(nodes.check_needs_checkpoint(), "other nodes are worth another attempt");
     Ok(())
 }
+
+#[test]
+fn a_stranded_replica_does_not_hasten_the_checkpoint_of_a_restored_job() -> anyhow::Result<()> {
+    holon_simkit::needs_root!(Ok(()));
+    let file = tempfile::NamedTempFile::new()?;
+    let mut nodes = Nodes::with_forgotten(file.path());
+    nodes.change_everywhere(|job| job.checkpoints.last.as_mut().expect("stored").restores = 1);
+    fs::write(&file, "upgraded")?;
+    assert!(!nodes.check_needs_checkpoint());
+    assert!(nodes.work.is_stranded);
+    Ok(())
+}
+
+#[test]
+fn a_node_that_cannot_restore_does_not_replace_a_holder_without_room() -> anyhow::Result<()> {
+    holon_simkit::needs_root!(Ok(()));
+    let file = tempfile::NamedTempFile::new()?;
+    let mut nodes = Nodes::with_forgotten(file.path());
+    let job = nodes.job(0);
+    needs::list_again(&nodes.all[0].files, &nodes.software, &job.account);
+    nodes.trees = Some(needs::wanted(&nodes.software));
+    fs::write(nodes.all[1].node.state_dir.join("software"), "in the way of the directory")?;
+    let refused = nodes.store(&memory(2, MIB)).expect_err("node3 cannot restore it");
+    assert!(refused.error.why.contains("no node takes its software"), "{}", refused.error.why);
+    assert_eq!(nodes.job(0).checkpoints.last, job.checkpoints.last);
+    Ok(())
+}
