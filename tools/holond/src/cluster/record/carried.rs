@@ -106,6 +106,14 @@ impl JobRecord {
         self.carried.iter_mut().for_each(|it| it.is_lost |= is_lost && it.copy_on.is_some());
     }
 
+    /// The directories of the node in slot `node` whose copies will be written back unasked.
+    pub(crate) fn awaited_on(&self, node: u32) -> impl Iterator<Item = &Carried> {
+        let is_kept = self.has_lost_copies();
+        self.carried.iter().filter(move |it| {
+            !is_kept && it.node == Some(node) && it.copy_on.is_some() && it.problem.is_none()
+        })
+    }
+
     /// Whether the write-back of a copy has failed.
     pub(crate) fn has_conflict(&self) -> bool {
         self.carried.iter().any(|it| it.copy_on.is_some() && it.problem.is_some())

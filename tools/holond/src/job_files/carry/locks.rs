@@ -189,16 +189,11 @@ pub(super) fn release(it: &JobFiles, job: u32) {
 /// Takes or releases a job's locks according to its record.
 pub(super) fn update(it: &JobFiles, job: u32) {
     let (own, mut all) = (it.node.own(), it.carried.locks.0.lock());
-    let is_awaited =
-        |it: &Carried| it.node == Some(own) && it.copy_on.is_some() && it.problem.is_none();
     let is_moving = |it: &JobRecord| {
         !has_ended(it) && it.moving_to.is_some_and(|to| to == own || it.home == own)
     };
-    let is_away = |it: &JobRecord| {
-        it.state() != JobState::Starting
-            && !it.has_lost_copies()
-            && it.carried.iter().any(is_awaited)
-    };
+    let is_away =
+        |it: &JobRecord| it.state() != JobState::Starting && it.awaited_on(own).next().is_some();
     match it.cluster.job(job) {
         // The move decides when the locks change hands.
         Some(record) if is_moving(&record) => {}

@@ -8,7 +8,7 @@ use super::destination::SetBaseline;
 use super::moving::{resume_originals, usable_original};
 use super::original::{self, Original, Sequel};
 use super::save::{stored_len, Entries, StoredFiles, ETC, FILES};
-use super::{empty_tree, lost, replaced};
+use super::{empty_tree, lost, replaced, results};
 use crate::cluster::record::carried::Carried;
 use crate::cluster::record::{log_path, JobRecord, LOG_DIR};
 use crate::cluster::table::store::{self, STATE_DIR};
@@ -342,10 +342,11 @@ impl Placing<'_> {
     /// Fails unless a new job can use the original as it is.
     fn check_equal(&self, record: &JobRecord) -> Result<()> {
         // That may be another job from the same file, which would write the same results.
-        if let Some(other) = neighbour(&self.it.jobs, record.job, record.carried[self.index].path())
-        {
+        let path = record.carried[self.index].path();
+        if let Some(other) = neighbour(&self.it.jobs, record.job, path) {
             bail!("job {other} is using it");
         }
+        results::wait_for(self.it, path, self.progress)?;
         usable_original(self.it, record, self.index, true)?.check_unchanged()
     }
 

@@ -17,7 +17,7 @@ use crate::job::carried::{Place, DIR};
 use crate::job_files::blocked::refusal;
 use crate::job_files::copy::scan::Scan;
 use crate::job_files::copy::walk::Tree;
-use crate::job_files::JobFiles;
+use crate::job_files::{JobFiles, Progress};
 use crate::rpc::{request, ACTION_TIME, QUERY_TIME};
 use anyhow::{ensure, Context, Result};
 use holon_api::rows::EventRow;
@@ -175,6 +175,29 @@ fn due(it: &JobFiles, record: &JobRecord) -> Vec<(usize, u32)> {
     let all =
         held(it, record).into_iter().filter_map(|index| Some((index, record.carried[index].node?)));
     all.filter(|(_, node)| is_due && is_up(it, *node)).collect()
+}
+
+/// Waits until the results of ended jobs are in this node's directory `path`, and the locks that
+/// were held for them are free. A job that is killed, as by `checkpoint --stop`, ends before its
+/// write-back. The error names a job whose results have not arrived.
+pub(super) fn wait_for(it: &JobFiles, path: &Path, progress: Progress<'_>) -> Result<()> {
+    let pending = || {
+        let overlaps = |it: &&Carried| it.path().starts_with(path) || path.starts_with(it.path());
+        let holder = |job: &JobRecord| {
+            let carried = job.awaited_on(it.node.own()).filter(overlaps);
+            Some((job.job, carried.filter(|it| job.has_all_of(it)).find_map(|it| it.copy_on)?))
+        };
+        it.cluster.state().jobs.all().filter(|it| has_ended(it)).find_map(holder)
+    };
+    let changes = it.cluster.state().jobs.watch();
+    let end = Instant::now() + it.node.time(ACTION_TIME);
+    while let Some((job, holder)) = pending() {
+        progress(format!("waiting for the results of job {job}"));
+        let may_have_arrived = is_up(it, holder) && changes.recv_deadline(end).is_ok();
+        ensure!(may_have_arrived, "the results of job {job} have not been written back yet");
+    }
+    locks::update_held(it);
+    Ok(())
 }
 
 /// Writes back what is due. The caller has the job's claim, and the job has no processes.

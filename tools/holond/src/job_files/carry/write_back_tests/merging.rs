@@ -213,6 +213,34 @@ fn the_second_job_from_one_checkpoint_file_does_not_wait_for_the_first() {
 }
 
 #[test]
+fn a_restored_job_waits_for_the_results_and_locks_of_the_stopped_one() {
+    holon_simkit::needs_root!();
+    let bench = Bench::new(false, ": >lock");
+    let (it, reader) = (&bench.it, bench.checkpoint(|_| ()));
+    let next = JobRecord { job: JOB + 1, carried: Vec::new(), ..bench.record() };
+    bench.leave(":");
+    let file = fs::File::open(bench.original.join("lock")).expect("there");
+    let links = [link_to(&file)];
+    let lock = nix::fcntl::Flock::lock(file, nix::fcntl::FlockArg::LockExclusive).expect("free");
+    locks::note(it, &bench.record(), &[bench.original.as_path()], &links).expect("noted");
+    drop(lock);
+    tick(it);
+    it.cluster.change_job(JOB, |it| it.forge().state = JobState::Ended);
+    let attempt = || sh(&bench.original, "flock -n lock true || echo taken");
+    assert_eq!(attempt(), "taken\n");
+    let stored = Files::read(&reader, &next.account, Audience::User).expect("valid");
+    it.cluster.state().jobs.merge(next);
+    let write_back = |line: String| {
+        if line.starts_with("waiting") {
+            assert!(it.jobs.deliver_results.get().expect("registered")(JOB));
+        }
+    };
+    stored.place(it, &reader, JOB + 1, &write_back).expect("restored");
+    assert!(!bench.record().has_copies() && !it.cluster.job(JOB + 1).expect("known").has_copies());
+    assert_eq!(attempt(), "");
+}
+
+#[test]
 fn results_are_dated_before_a_changed_input_however_it_was_read() {
     holon_simkit::needs_root!();
     for change in ["echo new >src", "echo new >next; mv next src"] {
