@@ -341,12 +341,14 @@ impl Placing<'_> {
 
     /// Fails unless a new job can use the original as it is.
     fn check_equal(&self, record: &JobRecord) -> Result<()> {
+        let carried = &record.carried[self.index];
+        if !carried.is_partial {
+            results::wait_for(self.it, carried.path(), self.progress)?;
+        }
         // That may be another job from the same file, which would write the same results.
-        let path = record.carried[self.index].path();
-        if let Some(other) = neighbour(&self.it.jobs, record.job, path) {
+        if let Some(other) = neighbour(&self.it.jobs, record.job, carried.path()) {
             bail!("job {other} is using it");
         }
-        results::wait_for(self.it, path, self.progress)?;
         usable_original(self.it, record, self.index, true)?.check_unchanged()
     }
 

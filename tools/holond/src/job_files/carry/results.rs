@@ -187,7 +187,8 @@ pub(super) fn wait_for(it: &JobFiles, path: &Path, progress: Progress<'_>) -> Re
             let carried = job.awaited_on(it.node.own()).filter(overlaps);
             Some((job.job, carried.filter(|it| job.has_all_of(it)).find_map(|it| it.copy_on)?))
         };
-        it.cluster.state().jobs.all().filter(|it| has_ended(it)).find_map(holder)
+        let is_past = |it: &&JobRecord| matches!(it.state(), JobState::Ended | JobState::Lost);
+        it.cluster.state().jobs.all().filter(is_past).find_map(holder)
     };
     let changes = it.cluster.state().jobs.watch();
     let end = Instant::now() + it.node.time(ACTION_TIME);
