@@ -71,5 +71,8 @@ def play(cases, leftovers: str) -> None:
             raise
         finally:
             while started:
-                sh(f"clusterctl job kill {started.pop()} --signal KILL 2>&1; :")
+                number = started.pop()
+                sh(f"clusterctl job kill {number} --signal KILL 2>&1; :")
+                # A write-back into a removed directory fails, and its node then keeps the results.
+                sh(f"clusterctl job wait {number} --timeout {PATIENCE_S}s 2>&1; :")
             sh(f"rm -rf {leftovers}")
