@@ -118,8 +118,21 @@ impl ApiError {
 
 impl fmt::Display for ApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.what, self.why)
+        // A refusal between daemons leaves it to the caller to name the operation.
+        let separator = if self.what.is_empty() { "" } else { ": " };
+        write!(f, "{}{separator}{}", self.what, self.why)
     }
 }
 
 impl std::error::Error for ApiError {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_without_an_operation_shows_only_its_reason() {
+        let shown = |what| ApiError::new(Code::Refused, what, "it is full").to_string();
+        assert_eq!([shown(""), shown("cannot copy")], ["it is full", "cannot copy: it is full"]);
+    }
+}
