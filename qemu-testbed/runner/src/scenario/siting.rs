@@ -3,7 +3,7 @@
 use anyhow::{ensure, Context, Result};
 
 use crate::support::cluster::{eventually, Cluster, SOON};
-use crate::support::homes::field;
+use crate::support::homes::{field, move_home};
 
 const CONFIG: &str = "/etc/holon/nodes.toml";
 const PROGRAM: &str = "/usr/local/bin/only-here";
@@ -17,6 +17,7 @@ pub(crate) fn run(cluster: &mut Cluster) -> Result<()> {
         Ok(warnings(cluster)?.is_empty().then_some(()))
     })?;
     stop(cluster, &heavy)?;
+    list_installations(cluster)?;
     overload(cluster)?;
     configure(cluster, "/^service_window_s/d")
 }
@@ -77,6 +78,15 @@ fn by_weight(cluster: &Cluster) -> Result<Vec<u32>> {
         homes.push(home);
     }
     Ok(jobs)
+}
+
+/// A first move lists the software of both nodes, which takes minutes on an overloaded guest. With
+/// the default window, the nodes have done that by themselves before they see an overload.
+fn list_installations(cluster: &Cluster) -> Result<()> {
+    let job = cluster.run(1, "--on node1 --portable -- sleep 1000")?;
+    move_home(cluster, job, 1, 2)?;
+    move_home(cluster, job, 2, 3)?;
+    stop(cluster, &[job])
 }
 
 fn overload(cluster: &Cluster) -> Result<()> {
