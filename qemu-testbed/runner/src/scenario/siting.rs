@@ -83,7 +83,7 @@ fn by_weight(cluster: &Cluster) -> Result<Vec<u32>> {
 /// A first move lists the software of both nodes, which takes minutes on an overloaded guest. With
 /// the default window, the nodes have done that by themselves before they see an overload.
 fn list_installations(cluster: &Cluster) -> Result<()> {
-    let job = cluster.run(1, "--on node1 --portable -- sleep 1000")?;
+    let job = cluster.run(1, "--on node1 --portable --cwd / -- sleep 1000")?;
     move_home(cluster, job, 1, 2)?;
     move_home(cluster, job, 2, 3)?;
     stop(cluster, &[job])
