@@ -178,7 +178,9 @@ fn spread(cluster: &mut Cluster) -> Result<()> {
             .replace("./simulate", "./ring compute");
         let ring = Ring::start(cluster, library, &line)?;
         let is_spread = || Ok((ring.nodes(cluster)?.len() == cluster.len()).then_some(()));
-        let result = eventually("ranks on all nodes", 2 * SOON, is_spread).and_then(|()| {
+        // A rank that moves during `MPI_Init` returns for the library's search of network devices.
+        let result = ring.computes(cluster).and_then(|()| {
+            eventually("ranks on all nodes", 2 * SOON, is_spread)?;
             ring.computes(cluster)?;
             ensure!(ring.nodes(cluster)?.len() > 1, "the ranks have returned");
             Ok(())
