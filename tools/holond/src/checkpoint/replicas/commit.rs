@@ -371,6 +371,9 @@ pub(super) fn announce(cluster: &Arc<Cluster>, record: Option<JobRecord>) {
 
 /// Replaces the copies of a job's last checkpoint that are missing, on a node that is down or
 /// cordoned, or, with `verify`, damaged. A node with a better CPU takes the replica over.
+///
+/// A replica that cannot leave a cordoned node brings the next checkpoint forward, unless the job
+/// has just been restored: that checkpoint would reset its count of restores.
 pub(super) fn repair(
     it: &Checkpoints,
     job: &JobRecord,
@@ -431,7 +434,6 @@ pub(super) fn repair(
         log::warn!("the checkpoint of job {} stays on a cordoned node: {why}", job.job);
         work.is_stranded = true;
     }
-    // A restored job waits, because a new checkpoint would reset its count of restores.
     if stranded.is_some() && last.restores == 0 || obstacle.is_some() && last.obstacle.is_none() {
         // No node may have the software of this checkpoint any more.
         work.next_checkpoint = Timer::default();
