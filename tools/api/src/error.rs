@@ -118,7 +118,7 @@ impl ApiError {
 
 impl fmt::Display for ApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A refusal between daemons leaves it to the caller to name the operation.
+        // `what` is empty in a peer's refusal, because the caller names the operation.
         let separator = if self.what.is_empty() { "" } else { ": " };
         write!(f, "{}{separator}{}", self.what, self.why)
     }

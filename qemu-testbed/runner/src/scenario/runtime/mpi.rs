@@ -178,7 +178,7 @@ fn spread(cluster: &mut Cluster) -> Result<()> {
             .replace("./simulate", "./ring compute");
         let ring = Ring::start(cluster, library, &line)?;
         let is_spread = || Ok((ring.nodes(cluster)?.len() == cluster.len()).then_some(()));
-        // A rank that moves during `MPI_Init` returns for the library's search of network devices.
+        // A rank that moves during `MPI_Init` returns home when the library probes network devices.
         let result = ring.computes(cluster).and_then(|()| {
             eventually("ranks on all nodes", 2 * SOON, is_spread)?;
             ring.computes(cluster)?;
